@@ -72,7 +72,6 @@ from revstore_member.state.apply.dispatch import StateMachine
 from revstore_member.state.requests import (
     MemberChange,
     OnFinished,
-    OnResponse,
     OnSnapshot,
 )
 
@@ -107,10 +106,10 @@ class Replica(ReplicaView):
         self.log_appender = LogAppender(self.wal, shell, self.mode)
         self.calls = PeerCalls(
             shell.clock,
-            self._send_call,
+            self.connectivity.send_call,
             request_id_seed,
-            send_request=self._send_request,
-            admits=self._may_call,
+            send_request=self.connectivity.send_request,
+            admits=self.connectivity.may_call,
             on_storage_error=self.fail,
         )
         self.reads = Reads(self, request_id_seed)
@@ -133,8 +132,35 @@ class Replica(ReplicaView):
         )
         self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
         self.forks = Forks(self)
-        self.rebuild = Rebuild(self, self.calls, self.proposer, self.flusher)
-        RebuildService(self, self.calls, self.proposer)
+        self.rebuild = Rebuild(
+            settings=settings,
+            member_id=member_id,
+            log_id=self.log_id,
+            shell=self.shell,
+            store=self.store,
+            cluster=self.cluster,
+            alarms=self.alarms,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            connectivity=self.connectivity,
+            calls=self.calls,
+            proposer=self.proposer,
+            flusher=self.flusher,
+        )
+        RebuildService(
+            member_id=member_id,
+            cluster=self.cluster,
+            alarms=self.alarms,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            connectivity=self.connectivity,
+            divergence=lambda: self.outvoted,
+            calls=self.calls,
+            proposer=self.proposer,
+        )
         self.scrubber = Scrubber(self)
         self.store.backend.damage_found.add(lambda error: shell.wake())
         self.applier = Applier(
@@ -150,7 +176,14 @@ class Replica(ReplicaView):
             self, self.log_appender, self.flusher, self.applier, self.leadership
         )
         self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
-        self.recovery_record = RecoveryRecord(self, self.proposer, self.flusher)
+        self.recovery_record = RecoveryRecord(
+            store=self.store,
+            cluster=self.cluster,
+            view=self.view,
+            wall_now=wall_now,
+            proposer=self.proposer,
+            flusher=self.flusher,
+        )
         self.attach(self.recovery_record)
         self._bind_entry_points()
         self.update_membership()
@@ -179,15 +212,15 @@ class Replica(ReplicaView):
 
     def connect(self, links: Links) -> None:
         """Begin to use these links to the other members."""
-        assert self.links is None
-        self.links = links
+        assert self.connectivity.links is None
+        self.connectivity.links = links
         if links.speaks_etcd:
             self.cluster.limit_learners(self.settings.max_learners)
         links.update_links()
 
     def disconnect(self) -> None:
         """Stop using the links, which are about to close."""
-        self.links = None
+        self.connectivity.links = None
 
     def hold_links(self) -> None:
         """Listen for peers, but call none. Call this before ``connect``.
@@ -206,18 +239,18 @@ class Replica(ReplicaView):
 
     def change_members(self, change: MemberChange, done: OnFinished) -> None:
         """Propose a membership change; requires ``multi_member``."""
-        if self.stopped:
-            done(self.stop_error())
+        if self.lifecycle.stopped:
+            done(self.lifecycle.stop_error())
         elif self.has_external_log:
             done(MEMBERSHIP_IS_AUTOMATIC)
-        elif self.is_leader or self.links is None:
+        elif self.view.is_leader or self.connectivity.links is None:
             self.membership.change(change, done)
         else:
             self.forwarding.change_members(change, done)
 
     def receive(self, messages: Sequence[Message]) -> None:
         """Process messages from other members, in order."""
-        if self.stopped:
+        if self.lifecycle.stopped:
             return
         self.reads.check_clock()  # A message may be a follower's read.
         for message in messages:
@@ -254,20 +287,8 @@ class Replica(ReplicaView):
 
     def receive_call(self, sender: int, payload: bytes) -> None:
         """Process a request from another member, or a response to one of ours."""
-        if not self.stopped:
+        if not self.lifecycle.stopped:
             self.calls.receive(sender, payload)
-
-    def _send_call(self, member: int, payload: bytes) -> bool:
-        return self.links is not None and self.links.send_call(member, payload)
-
-    def _send_request(
-        self, member: int, name: str, body: bytes, done: OnResponse
-    ) -> bool:
-        links = self.links
-        return links is not None and links.send_request(member, name, body, done)
-
-    def _may_call(self, sender: int) -> bool:
-        return self.links is None or self.links.may_call(sender)
 
     def open_snapshot(self, done: OnSnapshot) -> None:
         """Open a read view of everything applied so far; ``done`` must close it."""
@@ -286,17 +307,17 @@ class Replica(ReplicaView):
         it has sent the responses. With ``propose=False`` queued proposals stay in the
         queue.
         """
-        if self._pumping or self.stopped:
+        if self._pumping or self.lifecycle.stopped:
             return
         self._pumping = True
         try:
             if (damage := self.store.backend.damage) is not None:
                 self.fail(damage)
                 return
-            if self.has_background_work:
+            if self.progress.has_background_work:
                 self._after_apply()
             self._pump(propose)
-            if background and self.has_background_work:
+            if background and self.progress.has_background_work:
                 self._after_apply()
         except Exception as exc:
             # An entry may be partly processed, and continuing could skip the rest.
@@ -306,25 +327,23 @@ class Replica(ReplicaView):
 
     def run_background_work(self) -> None:
         """Start follow-up work for applied entries, unless ``pump`` already has."""
-        if self.has_background_work and not self.stopped:
+        if self.progress.has_background_work and not self.lifecycle.stopped:
             try:
                 self._after_apply()
             except Exception as exc:
                 self.fail(exc)
 
     def _after_apply(self) -> None:
-        self.has_background_work = False
-        if self.mode.responds_before_events:
-            self.hub.notify(self.store.drain_events())
+        self.applier.begin_background_work()
         self.listeners.deliver()
-        self.consensus.applied(self.applied)
+        self.consensus.applied(self.progress.applied)
         self.proposer.backlog.retry(self.consensus.step)
         if self.proposer.backlog.since is not None:
             self.shell.request_pump()
         self._start_due_work()
 
     def _start_due_work(self) -> None:
-        if not self.installing:
+        if not self.lifecycle.installing:
             self.flusher.start_if_due()
             self.compaction.start_if_pending()
 
@@ -346,10 +365,10 @@ class Replica(ReplicaView):
                 break
             self._handle(consensus.ready())
         # The store is suspended while a snapshot is being installed.
-        if self.applier and not self.installing:
+        if self.applier and not self.lifecycle.installing:
             self.applier.run()
-        if not self.installing:
-            self.reads.serve(self.applied)
+        if not self.lifecycle.installing:
+            self.reads.serve(self.progress.applied)
         if self._idle_callbacks and not self.busy():
             self._notify_idle()
 
@@ -384,23 +403,25 @@ class Replica(ReplicaView):
         if ready.committed:
             self.applier.entries.extend(ready.committed)
             self.listeners.on_committed(ready.committed)
-            self.commit = ready.committed[-1].index
+            self.view.commit = ready.committed[-1].index
 
     def _send(self, messages: Sequence[Message]) -> None:
         if self.stalls.is_muted:
             messages = self.stalls.unmuted(messages)
-        if self.links is not None:
-            self.links.send(messages)
+        if self.connectivity.links is not None:
+            self.connectivity.links.send(messages)
 
     def _append(self, persist: Persist) -> None:
         # A lease's next renewal is a request too, and must not wait for the disk.
         is_sole_request = (
-            self.is_only_member and not self.proposer.queue and not len(self.lessor)
+            self.member_summary.is_only_member
+            and not self.proposer.queue
+            and not len(self.lessor)
         )
         self.log_appender.add(persist, is_sole_request=is_sole_request)
 
     def _persist(self, persist: Persist) -> None:
-        if self.installing:
+        if self.lifecycle.installing:
             # The batch follows the snapshot in the log, or contains a newer snapshot.
             self._deferred.append(persist)
         elif persist.snapshot is not None:
@@ -417,23 +438,23 @@ class Replica(ReplicaView):
         The worker thread installs it after any in-progress flush finishes. Meanwhile,
         the member continues to exchange messages with its peers.
         """
-        self.installing = True
+        self.lifecycle.installing = True
         # The snapshot contains the effects of these entries, but not their results.
         self.applier.drop(errors.TIMEOUT)
         self.hub.sweep.abandon()
         self.store.suspend()
 
         def on_installed(error: Exception | None) -> None:
-            if self.stopped:
+            if self.lifecycle.stopped:
                 return
             try:
                 if error is not None:
                     raise error
                 self.snapshots.adopt(snapshot)
                 self.update_membership()
-                self.installing = False
-                self.applied = snapshot.meta.index
-                self.commit = max(self.commit, self.applied)
+                self.lifecycle.installing = False
+                self.applier.on_installed(snapshot.meta.index)
+                self.view.commit = max(self.view.commit, self.progress.applied)
                 self._append(persist)
                 deferred, self._deferred = self._deferred, []
                 for batch in deferred:
@@ -450,38 +471,39 @@ class Replica(ReplicaView):
         self.snapshots.install(snapshot, on_installed)
 
     def _set_term(self, term: int) -> None:
-        if term != self.term:
-            self.term = term
+        if term != self.view.term:
+            self.view.term = term
             self._headers.set_term(term)
 
     def _on_role_changed(self, ready: Ready) -> None:
         assert ready.role is not None
-        was_leader = self.is_leader
-        self.role = ready.role
-        self.leader = ready.leader or 0
+        was_leader = self.view.is_leader
+        self.view.role = ready.role
+        self.view.is_leader = ready.role == Role.LEADER
+        self.view.leader = ready.leader or 0
         self._set_term(self.consensus.status().term)
         # A leader that waits for its external log may resume its term, and its leases.
-        may_resume = self.has_external_log and self.role is Role.CANDIDATE
+        may_resume = self.has_external_log and self.view.role is Role.CANDIDATE
         kept_leases = was_leader or self.lessor.is_primary
-        if kept_leases and not self.is_leader and not may_resume:
+        if kept_leases and not self.view.is_leader and not may_resume:
             self.leases.on_deposed()
         self.leadership.on_leader_changed()
-        self.membership.on_leader_changed(self.leader)
+        self.membership.on_leader_changed(self.view.leader)
         self.forwarding.on_leader_changed()
         self.recovery_record.propose_if_due()
         self.proposer.backlog.retry(self.consensus.step)
         LOG.info(
             "role changed",
-            role=str(self.role),
-            leader=f"{self.leader:x}",
-            term=self.term,
+            role=str(self.view.role),
+            leader=f"{self.view.leader:x}",
+            term=self.view.term,
         )
 
     # ----- timers and shutdown
 
     def tick(self) -> None:
         """Advance timers by one heartbeat. Called by the shell, on the loop."""
-        if self.stopped:
+        if self.lifecycle.stopped:
             return
         try:
             self._tick(self.clock.now())
@@ -524,18 +546,18 @@ class Replica(ReplicaView):
     def update_membership(self) -> None:
         """Update the state that depends on the applied membership."""
         cluster = self.cluster
-        self.is_learner = self.member_id in cluster.learners()
-        self.member_ids = [member.ID for member in cluster.members()]
-        self.is_only_member = len(self.member_ids) < 2
+        self.member_summary.is_learner = self.member_id in cluster.learners()
+        self.member_summary.member_ids = [member.ID for member in cluster.members()]
+        self.member_summary.is_only_member = len(self.member_summary.member_ids) < 2
         self.flusher.stagger()
-        if self.links is not None:
-            self.links.update_links()
+        if self.connectivity.links is not None:
+            self.connectivity.links.update_links()
         self.events.members_changed.notify()
 
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation (invariant 4)."""
-        if self.failure is None:
-            self.failure = error
+        if self.lifecycle.failure is None:
+            self.lifecycle.failure = error
             self.events.failed.notify()
             bug = None if isinstance(error, RevstoreError | OSError) else error
             LOG.error("stopped after a failure", error=f"{error}", exc_info=bug)
@@ -543,17 +565,17 @@ class Replica(ReplicaView):
 
     def stop(self) -> None:
         """Reject new requests, and fail pending ones: their outcome is unknown."""
-        if self.stopped:
+        if self.lifecycle.stopped:
             return
-        self.stopped = True
+        self.lifecycle.stopped = True
         self.scheduler.stop_offloading()
-        error = self.stop_error()
+        error = self.lifecycle.stop_error()
         self.proposer.fail_queue(error)
-        if self.failure is None:
+        if self.lifecycle.failure is None:
             try:
                 self.applier.drop(error)
             except StorageError as exc:
-                self.failure = exc
+                self.lifecycle.failure = exc
         self.applier.fail_deferred(error)
         self.proposer.pending.fail_all(error)
         self.reads.fail_all(error)
@@ -566,7 +588,7 @@ class Replica(ReplicaView):
     def when_idle(self, done: Callable[[], None]) -> None:
         """Call ``done()`` once no request is pending, or the replica has stopped."""
         self._idle_callbacks.append(done)
-        if self.stopped:
+        if self.lifecycle.stopped:
             self._notify_idle()
 
     def _notify_idle(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from revstore import errors
 from revstore.common.alarm_names import alarm_name
 from revstore.common.steps import Job
-from revstore.errors import ApiError, CorruptionError, OutdatedError
+from revstore.errors import CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, Role
 from revstore.interfaces.transport import Stream
@@ -18,8 +18,14 @@ from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 from revstore_member.replica.components import Components, Events
+from revstore_member.replica.member_state import (
+    ApplyProgress,
+    ConsensusView,
+    Lifecycle,
+    MemberSummary,
+)
 from revstore_member.replica.mode import Mode
-from revstore_member.replica.peers.links import Links
+from revstore_member.replica.peers.links import Connectivity, Links
 from revstore_member.replica.scheduler import Scheduler, Step, Task
 from revstore_member.replica.serving.headers import Headers
 from revstore_member.replica.serving.long_reads import LongReads
@@ -91,33 +97,18 @@ class ReplicaView(ABC):
         metadata = parts.wal.recovery().metadata
         self.log_id = 0 if self.has_external_log else decode_log_id(metadata)
         """See ``rebuild``; 0 if the log has no ID."""
-        self.links: Links | None = None
-        """None unless the member is connected to peers; see ``Replica.connect``."""
+        self.connectivity = Connectivity()
+        self.is_reachable = self.connectivity.is_reachable
         self.components = Components()
         self.events = Events()
         self.client_watches: dict[WatchStream, Stream] = {}
         """The open streams of the Watch service."""
-        self.role = Role.FOLLOWER
-        self.leader = 0
-        """The leader's member ID, or 0 if unknown."""
-        self.is_learner = False
-        self.member_ids: list[int] = []
-        """The members as of the applied index."""
-        self.is_only_member = False
         status = parts.consensus.status()
-        self.term = status.term
-        self.commit = status.commit
-        self.applied = status.applied
-        """The applied index; advanced by ``Applier``."""
-        self.apply_sequence = 0
-        """Odd while entries are being applied, and permanently after a failed apply.
-        While it is odd, reads on other threads may see half of a transaction."""
-        self.has_background_work = False
-        """True if entries were applied since the last ``run_background_work``."""
-        self.stopped = False
-        self.failure: Exception | None = None
-        self.installing = False
-        """True if a snapshot is being installed."""
+        self.lifecycle = Lifecycle()
+        self.stop_error = self.lifecycle.stop_error
+        self.view = ConsensusView(status.term, status.commit)
+        self.progress = ApplyProgress(status.applied)
+        self.member_summary = MemberSummary()
         self.removed = False
         """True if this member was removed from its cluster, or a peer says so."""
         self.may_be_copy = False
@@ -177,19 +168,89 @@ class ReplicaView(ABC):
     # ----- state
 
     @property
+    def stopped(self) -> bool:
+        """True once the member rejects all requests."""
+        return self.lifecycle.stopped
+
+    @property
+    def failure(self) -> Exception | None:
+        """The error that has stopped the member, if any."""
+        return self.lifecycle.failure
+
+    @failure.setter
+    def failure(self, error: Exception) -> None:
+        self.lifecycle.failure = error
+
+    @property
+    def installing(self) -> bool:
+        """True while a snapshot is being installed."""
+        return self.lifecycle.installing
+
+    @property
+    def role(self) -> Role:
+        """This member's role in consensus."""
+        return self.view.role
+
+    @property
     def is_leader(self) -> bool:
         """True if this member is the leader."""
-        return self.role == Role.LEADER
+        return self.view.is_leader
+
+    @property
+    def leader(self) -> int:
+        """The leader's member ID, or 0 if unknown."""
+        return self.view.leader
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+        return self.view.term
+
+    @property
+    def commit(self) -> int:
+        """The commit index."""
+        return self.view.commit
+
+    @property
+    def applied(self) -> int:
+        """The applied index."""
+        return self.progress.applied
+
+    @property
+    def apply_sequence(self) -> int:
+        """See ``ApplyProgress``."""
+        return self.progress.apply_sequence
+
+    @property
+    def has_background_work(self) -> bool:
+        """See ``ApplyProgress``."""
+        return self.progress.has_background_work
+
+    @property
+    def member_ids(self) -> list[int]:
+        """The members as of the applied index."""
+        return self.member_summary.member_ids
+
+    @property
+    def is_only_member(self) -> bool:
+        """True if the member list has no other member."""
+        return self.member_summary.is_only_member
+
+    @property
+    def is_learner(self) -> bool:
+        """True if this member does not vote."""
+        return self.member_summary.is_learner
+
+    @property
+    def links(self) -> Links | None:
+        """None unless the member is connected to peers; see ``connect``."""
+        return self.connectivity.links
 
     @property
     def damage(self) -> CorruptionError | OutdatedError | None:
         """The damage that has stopped this member, if any."""
         failure = self.failure
         return failure if isinstance(failure, CorruptionError | OutdatedError) else None
-
-    def is_reachable(self, member: int) -> bool:
-        """Return whether this member has an open link to another."""
-        return self.links is not None and self.links.is_reachable(member)
 
     def is_changing_leader(self) -> bool:
         """Return whether an election has just begun, so that requests should wait."""
@@ -230,17 +291,6 @@ class ReplicaView(ABC):
     def request_deadline(self) -> float:
         """Return the deadline for a request that starts now."""
         return self.clock.now() + self.settings.request_timeout_s
-
-    def stop_error(self) -> ApiError:
-        """Return the error for requests to a stopped replica."""
-        if self.failure is None:
-            return errors.STOPPED
-        text = f"revstore: storage failed, restart the member: {self.failure}"
-        if isinstance(self.failure, CorruptionError):
-            text = f"revstore: this member's data is damaged: {self.failure}"
-        elif isinstance(self.failure, OutdatedError):
-            text = f"revstore: {self.failure}"
-        return ApiError(errors.Code.UNAVAILABLE, text)
 
     def status(self) -> ReplicaStatus:
         """Return the state that ``Maintenance.Status`` reports."""

@@ -66,7 +66,7 @@ def test_only_a_declared_lease_skips_the_quorum(serve):
     """With other members, ``read_index_now`` counts only if leases are declared."""
     replica = serve().replica
     assert replica.reads.can_serve_now()
-    replica.is_only_member = False
+    replica.member_summary.is_only_member = False
     assert not replica.reads.can_serve_now()
 
 

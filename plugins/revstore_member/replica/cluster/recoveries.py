@@ -16,14 +16,16 @@ from revstore.errors import ApiError
 from revstore.interfaces.recoveries import Recoveries, Restore
 from revstore.types import ApplyResult
 from revstore_member.replica.components import Component
+from revstore_member.replica.member_state import ConsensusView
 from revstore_member.replica.serving.proposals import Proposer
-from revstore_member.replica.shared_state import ReplicaView
 from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.recoveries import (
     add_forcings,
     jump_target,
     make_request,
 )
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import Tag
 
 LOG = logs.get(__name__)
@@ -33,9 +35,19 @@ class RecoveryRecord(Component):
     """Proposes the additions to the record."""
 
     def __init__(
-        self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
+        self,
+        *,
+        store: Store,
+        cluster: ClusterState,
+        view: ConsensusView,
+        wall_now: Callable[[], float],
+        proposer: Proposer,
+        flusher: Flusher,
     ) -> None:
-        self._replica = replica
+        self._store = store
+        self._cluster = cluster
+        self._view = view
+        self._wall_now = wall_now
         self._proposer = proposer
         self._flusher = flusher
         self._is_proposing = False
@@ -50,17 +62,16 @@ class RecoveryRecord(Component):
 
     def spread(self, other: Recoveries) -> None:
         """Add another record's forcings to this member's, and then to all the others'."""
-        add_forcings(self._replica.store, other)
+        add_forcings(self._store, other)
         self._has_news = True
         self.propose_if_due()
 
     def propose_if_due(self) -> None:
         """Call this as soon as the member leads, before it can expire a lease."""
-        replica = self._replica
-        if self._is_proposing or not replica.leader:
+        if self._is_proposing or not self._view.leader:
             return
-        if replica.is_leader and (restore := self._pending_restore()):
-            target = jump_target(restore.revision, replica.wall_now())
+        if self._view.is_leader and (restore := self._pending_restore()):
+            target = jump_target(restore.revision, self._wall_now())
             LOG.warn(
                 "skipping the revisions that clients may have seen before the restore",
                 restored=restore.revision,
@@ -71,7 +82,7 @@ class RecoveryRecord(Component):
             self.propose(jump, self._on_jump_finished)
         elif self._has_news:
             self._is_proposing = True
-            forcings = replace(replica.store.recoveries, restores=())
+            forcings = replace(self._store.recoveries, restores=())
             self.propose(forcings, self._on_spread_finished)
 
     def propose(self, additions: Recoveries, done: Callable[[bool], None]) -> None:
@@ -95,14 +106,13 @@ class RecoveryRecord(Component):
         self._has_news = not is_applied
 
     def _pending_restore(self) -> Restore | None:
-        store = self._replica.store
+        store = self._store
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
         # A release without the record has then served the store, and may still be among
         # its members. It would ignore the jump.
         has_served = store.revision != restore.revision or any(
-            member.member_attributes.log_id
-            for member in self._replica.cluster.members()
+            member.member_attributes.log_id for member in self._cluster.members()
         )
         return None if has_served else restore

@@ -17,22 +17,28 @@ follows these rules (docs/design/repair.md). A restart needs no extra state.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from struct import Struct
 
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError, OutdatedError
-from revstore.interfaces.consensus import Message, MessageType
+from revstore.interfaces.consensus import Consensus, Message, MessageType
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.types import ApplyResult, Entry, EntryType
 from revstore_member.replica.cluster.ids import is_replacement
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
+from revstore_member.replica.peers.links import Connectivity
 from revstore_member.replica.serving.proposals import Proposer
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.state.apply.alarms import Alarms
 from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.entries import FIELD_TAGS, decode
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import OnResponse, Tag
 
 LOG = logs.get(__name__)
@@ -122,27 +128,51 @@ class Rebuild:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        log_id: int,
+        shell: Shell,
+        store: Store,
+        cluster: ClusterState,
+        alarms: Alarms,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        connectivity: Connectivity,
         calls: PeerCalls,
         proposer: Proposer,
         flusher: Flusher,
     ) -> None:
-        self._replica = replica
-        self._proposer = proposer
+        self._settings = settings
+        self._member_id = member_id
+        self._log_id = log_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._store = store
+        self._cluster = cluster
+        self._alarms = alarms
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._connectivity = connectivity
         self._calls = calls
+        self._proposer = proposer
         self._flusher = flusher
-        self.active = is_rebuilding(replica.cluster, replica.member_id, replica.log_id)
+        self.active = is_rebuilding(cluster, member_id, log_id)
         """True until the member may vote again."""
         self._end_index = 0
         self._fence_term: int | None = None
         self._fence_index: int | None = None if self.active else 0
         self._calling = self._publishing = False
-        self._warn_at = replica.clock.now() + self._patience_s()
+        self._warn_at = self._clock.now() + self._patience_s()
 
     @property
     def is_durable(self) -> bool:
         """True if the member may vote, and a power failure would not change that."""
-        return not self.active and self._replica.store.durable_index >= self._end_index
+        return not self.active and self._store.durable_index >= self._end_index
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message while the rebuild is active."""
@@ -151,7 +181,7 @@ class Rebuild:
         # The leader may still count an acknowledgement of the damaged log.
         is_too_far = (
             message.type is MessageType.HEARTBEAT
-            and message.commit > self._replica.consensus.status().last_index
+            and message.commit > self._consensus.status().last_index
         )
         if self._fence_term is None or is_too_far:
             self._request_fence(message.sender)
@@ -160,22 +190,21 @@ class Rebuild:
 
     def tick(self) -> None:
         """End the rebuild once the fence has been applied, and keep the ID published."""
-        replica = self._replica
-        if replica.installing:
+        if self._lifecycle.installing:
             return
-        if not is_rebuilding(replica.cluster, replica.member_id, replica.log_id):
+        if not is_rebuilding(self._cluster, self._member_id, self._log_id):
             if self.active:
                 self.active = False
-                self._end_index = replica.applied
+                self._end_index = self._progress.applied
                 # An idle store has no other change that the sync could go with.
-                replica.cluster.set_outdated(False)
+                self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
-                LOG.info("rebuilt this member's data", applied=replica.applied)
+                LOG.info("rebuilt this member's data", applied=self._progress.applied)
         elif self._fence_index is not None:
-            if replica.applied >= self._fence_index:
+            if self._progress.applied >= self._fence_index:
                 self._publish_again()
-        elif replica.clock.now() >= self._warn_at:
-            self._warn_at = replica.clock.now() + self._patience_s()
+        elif self._clock.now() >= self._warn_at:
+            self._warn_at = self._clock.now() + self._patience_s()
             LOG.warn(
                 "the repair is waiting for a leader that has a quorum without this "
                 "member; start the other members, or if a majority has lost its data, "
@@ -184,17 +213,16 @@ class Rebuild:
 
     def clear_alarm(self) -> None:
         """Clear this member's CORRUPT alarm, after its backend has been replaced."""
-        if disarm := _disarming(self._replica, self._replica.member_id):
+        if disarm := _disarming(self._alarms, self._member_id):
             self._proposer.propose_internal(Tag.ALARM, disarm, lambda result: None)
 
     def _patience_s(self) -> float:
-        return WARN_TIMEOUTS * self._replica.settings.election_timeout_s
+        return WARN_TIMEOUTS * self._settings.election_timeout_s
 
     def _publish_again(self) -> None:
         """Undo a proposal from before the damage, which has published the old ID."""
-        replica = self._replica
-        member = replica.cluster.member(replica.member_id)
-        if self._publishing or member is None or not replica.leader:
+        member = self._cluster.member(self._member_id)
+        if self._publishing or member is None or not self._view.leader:
             return
 
         def on_applied(result: ApplyResult | ApiError) -> None:
@@ -202,20 +230,18 @@ class Rebuild:
             self._flusher.sync_soon()
 
         self._publishing = True
-        request = _publication(member, replica.log_id)
+        request = _publication(member, self._log_id)
         tag = Tag.CLUSTER_MEMBER_ATTR_SET
         self._proposer.propose_internal(tag, request, on_applied)
 
     def _request_fence(self, leader: int) -> None:
-        replica = self._replica
+        links = self._connectivity.links
         # The peer protocol of etcd has no such call.
-        if self._calling or (replica.links is not None and replica.links.speaks_etcd):
+        if self._calling or (links is not None and links.speaks_etcd):
             return
         self._calling = True
-        body, timeout_s = (
-            _NUMBER.pack(replica.log_id),
-            replica.settings.election_timeout_s,
-        )
+        body = _NUMBER.pack(self._log_id)
+        timeout_s = self._settings.election_timeout_s
         self._calls.call(leader, FENCE, body, 2 * timeout_s, self._on_response)
 
     def _on_response(self, response: bytes | ApiError) -> None:
@@ -225,8 +251,8 @@ class Rebuild:
             self._fence_term = max(term, self._fence_term or 0)
         elif response != NOT_SENT:  # At first, the leader's address is unknown.
             LOG.warn("the leader has not accepted the new log", reason=f"{response!r}")
-            pause_s = self._replica.settings.election_timeout_s
-            self._replica.shell.schedule(self._end_call, pause_s)
+            pause_s = self._settings.election_timeout_s
+            self._shell.schedule(self._end_call, pause_s)
             return
         self._end_call()
 
@@ -238,34 +264,54 @@ class RebuildService:
     """The peers' side. A leader commits the fence, then sends the member everything again."""
 
     def __init__(
-        self, replica: ReplicaView, calls: PeerCalls, proposer: Proposer
+        self,
+        *,
+        member_id: int,
+        cluster: ClusterState,
+        alarms: Alarms,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        connectivity: Connectivity,
+        divergence: Callable[[], str],
+        calls: PeerCalls,
+        proposer: Proposer,
     ) -> None:
-        self._replica = replica
+        self._member_id = member_id
+        self._cluster = cluster
+        self._alarms = alarms
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._connectivity = connectivity
+        self._divergence = divergence
         self._proposer = proposer
-        if replica.consensus.capabilities.rebuild:
+        if consensus.capabilities.rebuild:
             calls.serve(FENCE, self._serve)
             calls.serve(COPY, self._serve_copy)
 
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        replica = self._replica
-        if _find_peer(replica.cluster, sender) is None:
+        if _find_peer(self._cluster, sender) is None:
             respond(errors.MEMBER_NOT_FOUND)
-        elif replica.installing:
+        elif self._lifecycle.installing:
             respond(errors.INSTALLING)
-        elif replica.outvoted or _disarming(replica, replica.member_id):
+        elif self._divergence() or _disarming(self._alarms, self._member_id):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
-        elif replica.links is None or not replica.is_reachable(sender):
+        elif self._connectivity.links is None or not self._connectivity.is_reachable(
+            sender
+        ):
             respond(NOT_SENT)
         else:
-            request = Message(MessageType.SNAP, sender, replica.member_id, replica.term)
-            replica.links.send([request])
+            request = Message(
+                MessageType.SNAP, sender, self._member_id, self._view.term
+            )
+            self._connectivity.links.send([request])
             respond(b"")
 
     def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step; each applied proposal leads back here."""
-        replica = self._replica
         log_id = _NUMBER.unpack(body)[0] if len(body) == _NUMBER.size else 0
-        member = replica.cluster.member(sender)
+        member = self._cluster.member(sender)
 
         def on_applied(result: ApplyResult | ApiError) -> None:
             if isinstance(result, ApiError):
@@ -275,18 +321,18 @@ class RebuildService:
 
         if not is_replacement(log_id):
             respond(errors.bad_request("not the ID of a replacement log"))
-        elif member is None or not replica.is_leader:
+        elif member is None or not self._view.is_leader:
             respond(errors.NOT_LEADER if member else errors.MEMBER_NOT_FOUND)
         elif member.member_attributes.log_id != log_id:
             LOG.warn("a member is rebuilding its data", member=f"{sender:x}")
             tag, fence = Tag.CLUSTER_MEMBER_ATTR_SET, _publication(member, log_id)
             self._proposer.propose_as_leader(tag, fence, on_applied)
-        elif disarm := _disarming(replica, sender):
+        elif disarm := _disarming(self._alarms, sender):
             # The data that the alarm is about is no longer in use.
             self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
         else:
-            replica.consensus.report_new_log(sender)
-            respond(_NUMBER.pack(replica.term) + _NUMBER.pack(replica.commit))
+            self._consensus.report_new_log(sender)
+            respond(_NUMBER.pack(self._view.term) + _NUMBER.pack(self._view.commit))
 
 
 def _find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
@@ -296,9 +342,9 @@ def _find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member |
     return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
 
 
-def _disarming(replica: ReplicaView, member: int) -> rpc_pb2.AlarmRequest | None:
+def _disarming(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
     """Return the request that clears a member's CORRUPT alarm, if it has one."""
-    if all(row.memberID != member for row in replica.alarms.members(rpc_pb2.CORRUPT)):
+    if all(row.memberID != member for row in alarms.members(rpc_pb2.CORRUPT)):
         return None
     return rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="CORRUPT")
 

@@ -46,3 +46,34 @@ class Links(ABC):
 
     def update_links(self) -> None:  # noqa: B027 - optional
         """Called when the applied membership may have changed."""
+
+
+class Connectivity:
+    """A member's links, which it gets only after it has opened. Owner: ``Replica``."""
+
+    def __init__(self) -> None:
+        self.links: Links | None = None
+        """None unless the member is connected to peers; see ``Replica.connect``."""
+
+    def is_reachable(self, member: int) -> bool:
+        """Return whether this member has an open link to another."""
+        return self.links is not None and self.links.is_reachable(member)
+
+    def send_call(self, member: int, payload: bytes) -> bool:
+        """See ``Links.send_call``."""
+        return self.links is not None and self.links.send_call(member, payload)
+
+    def send_request(
+        self, member: int, name: str, body: bytes, done: OnResponse
+    ) -> bool:
+        """See ``Links.send_request``."""
+        links = self.links
+        return links is not None and links.send_request(member, name, body, done)
+
+    def may_call(self, sender: int) -> bool:
+        """See ``Links.may_call``."""
+        return self.links is None or self.links.may_call(sender)
+
+    def snapshot_codec(self) -> SnapshotCodec | None:
+        """See ``Links.snapshot_codec``."""
+        return None if self.links is None else self.links.snapshot_codec

@@ -146,20 +146,31 @@ class Applier:
         if not count_max:
             return
         replica = self._replica
-        replica.apply_sequence += 1
+        replica.progress.apply_sequence += 1
         count = self._apply_batch(count_max)
         # After a failure, ``apply_sequence`` stays odd: half a transaction may be
         # applied.
         if replica.stopped:
             return
-        replica.apply_sequence += 1
+        replica.progress.apply_sequence += 1
         if count:
-            replica.has_background_work = True
+            replica.progress.has_background_work = True
             if not replica.mode.responds_before_events:
                 replica.hub.notify(replica.store.drain_events())
         # The end of a partial entry or of a flush pumps by itself.
         if self.entries and self._partial is None and not replica.store.overloaded():
             self._schedule_next_batch()
+
+    def begin_background_work(self) -> None:
+        """Notify the watchers, if the mode has put that off until after the responses."""
+        replica = self._replica
+        replica.progress.has_background_work = False
+        if replica.mode.responds_before_events:
+            replica.hub.notify(replica.store.drain_events())
+
+    def on_installed(self, index: int) -> None:
+        """Record that a snapshot has replaced the state up to ``index``."""
+        self._replica.progress.applied = index
 
     def fetch_early(self, entry: Entry) -> None:
         """Read the rows that an uncommitted entry will need, while the log syncs it."""
@@ -423,7 +434,7 @@ class Applier:
     def _publish(self) -> None:
         """Notify watchers and resume any work that a long request held up."""
         replica = self._replica
-        replica.has_background_work = True
+        replica.progress.has_background_work = True
         replica.hub.notify(replica.store.drain_events())
         replica.shell.request_pump()
 
@@ -452,7 +463,7 @@ class Applier:
         """Call this before the entry's result is returned."""
         replica = self._replica
         replica.store.set_applied(entry.index, entry.term)
-        replica.applied = entry.index
+        replica.progress.applied = entry.index
         replica.events.entries_applied.notify()
 
     def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
