@@ -3,8 +3,8 @@
 Invariants:
 
 1. Files are only touched on a separate thread, so a hung mount never blocks the loop.
-2. At most one check is in progress. Callers wait until it is ``CHECK_TIMEOUT_S`` old,
-   and then use the previous value.
+2. At most one check is in progress. A caller waits for one that began after it arrived,
+   but gives up on a check that is ``CHECK_TIMEOUT_S`` old, and uses the previous value.
 3. An unusable source does not hold back the others: the value is built from the last
    valid content of each.
 """
@@ -60,16 +60,13 @@ class WatchedFiles(Generic[T]):
         """Reload the files if they have changed (invariant 2)."""
         if not self._sources:
             return
-        check, timeout_s = self._start_check()
-        if timeout_s > 0:
+        for check, timeout_s in self._checks_to_await():
             await asyncio.wait([asyncio.wrap_future(check)], timeout=timeout_s)
-        self._report_overdue(check)
 
     def refresh_blocking(self) -> None:
         """Like ``refresh``, for threads without an event loop."""
-        check, timeout_s = self._start_check()
-        wait([check], max(timeout_s, 0))
-        self._report_overdue(check)
+        for check, timeout_s in self._checks_to_await():
+            wait([check], timeout_s)
 
     def refresh_soon(self) -> None:
         """Start a check without waiting for it, unless there was one just now."""
@@ -92,6 +89,16 @@ class WatchedFiles(Generic[T]):
                 expires_at=source.value.expires_at,
             )
 
+    def _checks_to_await(self) -> Iterator[tuple[Future[None], float]]:
+        """Yield each check that a new caller must wait for, and its timeout."""
+        # A check in progress may have read a file just before that was replaced.
+        is_in_progress = self._check is not None and not self._check.done()
+        for _ in range(2 if is_in_progress else 1):
+            check, timeout_s = self._start_check()
+            if timeout_s > 0:
+                yield check, timeout_s
+            self._report_overdue(check)
+
     def _start_check(self) -> tuple[Future[None], float]:
         """Return the current check, and the time that is left to wait for it."""
         with self._starting:
@@ -109,26 +116,19 @@ class WatchedFiles(Generic[T]):
             )
 
     def _reload(self) -> None:
-        # Loading takes a while. A caller that joins the check meanwhile must see what
-        # was written before it arrived, so look again after a change.
-        if self._maybe_rebuild():
-            self._maybe_rebuild()
-
-    def _maybe_rebuild(self) -> bool:
         for source in self._sources:
             source.reload()
         inputs = self._inputs()
         if inputs == self._built_from:
-            return False
+            return
         try:
             self.value = self._build()
         except ConfigError as error:
             if str(error) != self._build_error:
                 _log.error("cannot apply the reloaded TLS files", error=str(error))
             self._built_from, self._build_error = None, str(error)
-            return False
+            return
         self._built_from, self._build_error = inputs, ""
-        return True
 
     def _inputs(self) -> list[object]:
         return [source.value for source in self._sources]
