@@ -9,6 +9,7 @@ from typing import Any
 
 from revstore import public_names
 from revstore.interfaces import plugin_tools
+from revstore.plugin.sources import FEATURES
 from tests.support.manual import section
 from tests.support.repository import REPOSITORY, ROOTS, packages, relative, tracked
 from tests.tools import make_stubs, make_sync
@@ -31,7 +32,7 @@ def test_every_package_is_listed_everywhere() -> None:
 
 
 def test_every_plugin_has_an_entry_point() -> None:
-    """Entry points and plugin modules match exactly."""
+    """Each plugin module is an entry point or a feature, and the other way round."""
     modules = {
         ".".join(path.relative_to(package.parent).with_suffix("").parts)
         for package in packages()
@@ -39,6 +40,7 @@ def test_every_plugin_has_an_entry_point() -> None:
     }
     groups = _project()["project"]["entry-points"].values()
     registered = {module for group in groups for module in group.values()}
+    registered |= set(FEATURES.values())
     assert registered == modules | {"revstore.plugin.pyinstaller:hook_dirs"}
 
 

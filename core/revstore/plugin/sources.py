@@ -53,7 +53,7 @@ FEATURES: dict[str, str] = {
     "metrics": "revstore_features.metrics.plugin",
     "security": "revstore_features.security.plugin",
 }
-"""Like ``BUILTIN``, for the plugins on the member's hooks, which are called in this order.
+"""The module of each plugin on the member's hooks, which are called in this order.
 
 Membership may rewrite the settings that the checks of integrity then judge.
 A later feature sees a call first, so the audit log is spared the calls over a limit.

@@ -17,7 +17,7 @@ from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
 from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport
 from revstore.plugin.commands import find_commands
-from revstore.plugin.sources import BUILTIN, FEATURES, SERVER_COMMANDS
+from revstore.plugin.sources import BUILTIN, SERVER_COMMANDS
 from tests.support.repository import REPOSITORY
 
 
@@ -52,8 +52,6 @@ def test_builtin_table_matches_entry_points() -> None:
     document = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
     declared = document["project"]["entry-points"]["revstore"]
     assert {name: module for name, (_, module) in BUILTIN.items()} == declared
-    features = document["project"]["entry-points"]["revstore.features"]
-    assert list(FEATURES.items()) == list(features.items())
     commands, _ = find_commands()
     for name in SERVER_COMMANDS:
         assert find_commands(name=name)[0][name] == commands[name]
