@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from revstore_conformance.harness import PluginUnderTest
-
-if TYPE_CHECKING:
-    from revstore_conformance.transport.suite import TransportHarness
+from revstore_conformance.transport.harness import TransportHarness
 
 
 def check_t14_works_in_members(harness: PluginUnderTest) -> None:
