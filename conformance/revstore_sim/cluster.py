@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TypeVar
 
@@ -14,7 +15,6 @@ from revstore_sim.checkers import Observations
 from revstore_sim.disk import check_corruption_detection
 from revstore_sim.network import Network
 from revstore_sim.node import Node, NoResponse, OnReply
-from revstore_sim.repairs import RepairProcess
 from revstore_sim.world import World
 
 T = TypeVar("T")
@@ -50,7 +50,8 @@ class SimCluster:
     def _add(self, node: Node) -> None:
         self.nodes.append(node)
         self.world.names[node.member_id] = node.name
-        node.on_crash, node.on_repaired = self._restart_later, self._open
+        node.on_crash = partial(self._restart_later, node)
+        node.on_repaired = partial(self._open, node)
         node.machines = self.nodes
         self.restart(node)
         self.by_id[node.member_id] = node
@@ -78,7 +79,7 @@ class SimCluster:
                 )
             if self._random.random() < self.world.profile.second_power_cut:
                 node.disk.operations_until_power_cut = self._random.randint(1, 8)
-        node.process = RepairProcess(node)
+        node.new_process()
         self._open(node, None, is_new_process=True)
 
     def _open(

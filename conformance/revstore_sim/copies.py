@@ -16,7 +16,6 @@ from revstore_member.replica.startup import layout
 from revstore_sim.checkers import MessageChecker
 from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.node import Node
-from revstore_sim.repairs import RepairProcess
 
 CHECKER = "copies"
 LIFETIME_S = 10.0
@@ -49,7 +48,7 @@ class Copy(Node):
             self.known_at = min(self.known_at, self.world.loop.now)
 
     def boot(self) -> None:
-        self.process = RepairProcess(self)
+        self.new_process()
         self.start()
 
     def _on_stopped(self) -> None:

@@ -18,7 +18,6 @@ from revstore_sim.budget import FaultBudget
 from revstore_sim.cluster import Actor
 from revstore_sim.disk import COPY_BYTES, LARGE_DISK_BYTES, damage_wal
 from revstore_sim.node import Node
-from revstore_sim.repairs import RepairProcess
 
 LAG_S = 4.0
 """How long a minority is cut off before the damage; long enough for an election."""
@@ -225,7 +224,8 @@ class Damages(Actor):
             self._record(node, "rolled-back log")
             return
         self._record(node, "rolled-back directory")
-        disk.tables, node.process = [tables], RepairProcess(node)
+        disk.tables = [tables]
+        node.new_process()
         node.start()
         replica, ids = node.replica, (node.member_id, leader.member_id)
         replica.receive(

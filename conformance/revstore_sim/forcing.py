@@ -16,7 +16,6 @@ from revstore_member.replica.damage import repair
 from revstore_sim.checkers import MessageChecker, Observations
 from revstore_sim.network import Network
 from revstore_sim.node import Node, Reply
-from revstore_sim.repairs import RepairProcess
 from revstore_sim.world import World
 
 PUT = "/etcdserverpb.KV/Put"
@@ -39,7 +38,7 @@ class _Member(Node):
     def boot(self) -> None:
         if self.has_left or repair.find_restriction(self.files, self.settings.data_dir):
             return
-        self.process = RepairProcess(self)
+        self.new_process()
         self.start()
 
     def _on_stopped(self) -> None:

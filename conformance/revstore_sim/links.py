@@ -14,15 +14,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
 
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import MessageType
 from revstore.interfaces.peers import Lane
-from revstore_sim.framings import Framing
-
-if TYPE_CHECKING:
-    from revstore_sim.network import Network, Route
+from revstore_sim.framings import FRAMINGS, NO_FRAMING, Framing
+from revstore_sim.network import Network, Receiver, Route
 
 CONTRACT = "payloads arrive unchanged"
 STALL_TIMEOUT_S = 5.0
@@ -36,18 +33,12 @@ PROPOSAL = bytes((0x08, MessageType.PROP))
 """First bytes of a forwarded proposal."""
 
 
-class Receiver(Protocol):
-    """A process that receives payloads; a frozen process receives them later."""
-
-    def post(self, action: Callable[[], None]) -> None:
-        """Run a function in the process, unless it exits first."""
-
-    def admit(self, sender: int, connection: Connection | None) -> bool:
-        """Return True if a sender is accepted; otherwise send it a rejection."""
-
-    def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None: ...
-
-    def on_rejected(self, member: int, reason: str) -> None: ...
+def open_link(network: Network, route: Route, on_broken: Callable[[], None]) -> Link:
+    """Create a link to another member; ``on_broken`` is called if it breaks."""
+    framing = network.framing(route)
+    if framing == NO_FRAMING:
+        return DatagramLink(network, route)
+    return StreamLink(network, route, FRAMINGS[framing], on_broken)
 
 
 def may_be_duplicated(payload: bytes) -> bool:

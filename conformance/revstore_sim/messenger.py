@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from revstore.interfaces.ports import Clock
 from revstore_sim.coroutines import Resume, Suspension
+from revstore_sim.machine import Machine
 from revstore_sim.network import Network
-
-if TYPE_CHECKING:
-    from revstore_sim.node import Node
 
 ASK_TIMEOUT_S = 1.0
 SLOW_QUERIES = 0.15
@@ -19,34 +16,34 @@ SLOW_QUERIES = 0.15
 
 
 class SimulatedMessenger:
-    """The ``Messenger`` of a node, or of an operator's command if there is none."""
+    """The ``Messenger`` of a machine, or of an operator's command if there is none."""
 
     def __init__(
         self,
         network: Network,
-        machines: Sequence[Node],
+        machines: Sequence[Machine],
         clock: Clock,
-        node: Node | None = None,
+        machine: Machine | None = None,
     ) -> None:
         self._network = network
         self._machines = machines
-        self._node = node
+        self._machine = machine
         self._world = network.world
         self.clock = clock
 
     async def sleep(self, time_s: float) -> None:
         def begin(resume: Resume) -> None:
-            if self._node is None:
+            if self._machine is None:
                 self._world.loop.after(time_s, resume, None)
             else:
-                self._node.schedule(partial(resume, None), time_s)
+                self._machine.schedule(partial(resume, None), time_s)
 
         await Suspension(begin)
 
     async def ask(self, urls: Collection[str], query: bytes) -> dict[str, bytes]:
         network = self._network
-        if self._node is not None:
-            self._node.on_query(query)
+        if self._machine is not None:
+            self._machine.on_query(query)
         responses: dict[str, bytes] = {}
         for peer in self._machines:
             if peer.url in urls and not network.chance(self._world.profile.loss):
@@ -58,13 +55,15 @@ class SimulatedMessenger:
         deadline = self.clock.now() + ASK_TIMEOUT_S
         while len(responses) < len(urls) and self.clock.now() < deadline:
             await self.sleep(ASK_TIMEOUT_S / 10)
-        if self._node is not None:
-            self._node.on_responses(responses)
+        if self._machine is not None:
+            self._machine.on_responses(responses)
         return dict(responses)
 
-    def _deliver(self, peer: Node, query: bytes, done: Callable[[bytes], None]) -> None:
+    def _deliver(
+        self, peer: Machine, query: bytes, done: Callable[[bytes], None]
+    ) -> None:
         is_cut = self._network.is_cut
-        sender = self._node.member_id if self._node else 0
+        sender = self._machine.member_id if self._machine else 0
 
         def respond() -> None:
             response = peer.respond(query)

@@ -8,14 +8,48 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
 
-from revstore_sim.framings import FRAMINGS, NO_FRAMING
-from revstore_sim.links import DatagramLink, Link, Receiver, StreamLink
-from revstore_sim.snapshots import SnapshotTarget
+from revstore.interfaces.peers import Lane
+from revstore_member.replica.storage.snapshots import SnapshotReceiver
 from revstore_sim.world import Ts, World
 
 Route = tuple[int, int]
 """Sender and recipient."""
+
+
+class Incoming(Protocol):
+    """A connection, as its receiver sees it."""
+
+    lane: Lane
+    broken: bool
+
+    def close(self) -> None: ...
+
+
+@dataclass(eq=False)
+class SnapshotTarget:
+    """Receives snapshots for the lifetime of one process, or of one backend copy."""
+
+    schedule: Callable[[Callable[[], None]], None]
+    receiver: SnapshotReceiver
+
+
+class Receiver(Protocol):
+    """A process that receives payloads; a frozen process receives them later."""
+
+    snapshots: SnapshotTarget
+
+    def post(self, action: Callable[[], None]) -> None:
+        """Run a function in the process, unless it exits first."""
+
+    def admit(self, sender: int, connection: Incoming | None) -> bool:
+        """Return True if a sender is accepted; otherwise send it a rejection."""
+
+    def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None: ...
+
+    def on_rejected(self, member: int, reason: str) -> None: ...
 
 
 class Network:
@@ -80,18 +114,13 @@ class Network:
 
     # Between members.
 
-    def link(self, sender: int, to: int, on_broken: Callable[[], None]) -> Link:
-        """Create a link to another member; ``on_broken`` is called if it breaks."""
-        route = (sender, to)
-        framing = self._framings.get(route)
-        if framing is None:
-            random = self.world.random(f"framing {sender:x} {to:x}")
-            framing = random.choice(self.world.profile.framings)
-            self._framings[route] = framing
-            self.world.counters[f"links with framing {framing}"] += 1
-        if framing == NO_FRAMING:
-            return DatagramLink(self, route)
-        return StreamLink(self, route, FRAMINGS[framing], on_broken)
+    def framing(self, route: Route) -> str:
+        """Return the name of a route's framing, which stays the same for a whole run."""
+        if route not in self._framings:
+            random = self.world.random(f"framing {route[0]:x} {route[1]:x}")
+            self._framings[route] = random.choice(self.world.profile.framings)
+            self.world.counters[f"links with framing {self._framings[route]}"] += 1
+        return self._framings[route]
 
     # Clients.
 

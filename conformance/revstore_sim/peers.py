@@ -7,7 +7,6 @@ process, and never reentrantly.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message
@@ -15,11 +14,11 @@ from revstore.interfaces.peers import REMOVED, Lane, OutgoingStream, Peers, Peer
 from revstore_member.replica.peers.codec import decode_message
 from revstore_member.replica.peers.peering import CALL, INTRODUCTION, Peering
 from revstore_member.replica.replica import Replica
-from revstore_sim.links import Connection, Link
-from revstore_sim.snapshots import SnapshotSource, SnapshotTarget
-
-if TYPE_CHECKING:
-    from revstore_sim.node import Node
+from revstore_sim.checkers import MessageChecker
+from revstore_sim.links import Link, open_link
+from revstore_sim.machine import Machine
+from revstore_sim.network import Incoming, SnapshotTarget
+from revstore_sim.snapshots import SnapshotSource
 
 CHECK_EVERY = 8
 """Every Nth message is decoded again and compared with the original."""
@@ -45,30 +44,40 @@ class _CheckedPeering(Peering):
 class SimulatedPeers(Peers):
     """``Peers`` for the lifetime of one process. Streams are not simulated."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._network = network = node.network
-        self._world = node.world
-        self._replica = replica = node.replica
+    def __init__(
+        self,
+        machine: Machine,
+        replica: Replica,
+        checker: MessageChecker,
+        *,
+        is_copy: bool,
+    ) -> None:
+        """A copy sends as its member, but its member's traffic goes elsewhere."""
+        self._machine = machine
+        self._network = network = machine.network
+        self._world = machine.world
+        self._replica = replica
+        self._checker = checker
+        self._is_copy = is_copy
         self._member = replica.member_id
         self._links: dict[int, Link] = {}
         self._removed: set[int] = set()
-        self._incoming: dict[tuple[int, Lane], Connection] = {}
+        self._incoming: dict[tuple[int, Lane], Incoming] = {}
         self._unreachable_pending: set[int] = set()
         self._message: Message | None = None
         """The message that the next payload should contain."""
         self._sent = 0
         self._stopped = False
         self.peering = _CheckedPeering(replica, self._may_send)
-        self.peering.use(self, SnapshotSource(node, replica, node.generation))
-        self.snapshots = SnapshotTarget(node, replica.snapshots)
-        if not node.is_copy:
+        self.peering.use(self, SnapshotSource(machine, replica, machine.generation))
+        self.snapshots = SnapshotTarget(machine.schedule, replica.snapshots)
+        if not is_copy:
             network.receivers[self._member] = self
         self._reconnect()
 
     def stop(self) -> None:
         self._stopped = True
-        if not self._node.is_copy:
+        if not self._is_copy:
             self._network.receivers.pop(self._member, None)
 
     @property
@@ -83,8 +92,8 @@ class SimulatedPeers(Peers):
     def set_peer(self, member: int, urls: Sequence[str]) -> None:
         self._removed.discard(member)
         if member not in self._links:
-            self._links[member] = self._network.link(
-                self._member, member, lambda: self._unreachable(member)
+            self._links[member] = open_link(
+                self._network, (self._member, member), lambda: self._unreachable(member)
             )
 
     def remove_peer(self, member: int) -> None:
@@ -129,9 +138,9 @@ class SimulatedPeers(Peers):
 
     def post(self, action: Callable[[], None]) -> None:
         if not self._stopped:
-            self._node.schedule(action)
+            self._machine.schedule(action)
 
-    def admit(self, sender: int, connection: Connection | None) -> bool:
+    def admit(self, sender: int, connection: Incoming | None) -> bool:
         reason = REMOVED if sender in self._removed else self.peering.admit(sender)
         if reason:
             self._reject(sender, reason)
@@ -147,7 +156,7 @@ class SimulatedPeers(Peers):
 
     def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None:
         if self._world.tracing:
-            self._world.trace(self._node.name, describe_payload(sender, payload))
+            self._world.trace(self._machine.name, describe_payload(sender, payload))
         self.peering.on_message(sender, lane, payload)
 
     def on_rejected(self, member: int, reason: str) -> None:
@@ -160,7 +169,7 @@ class SimulatedPeers(Peers):
     def _may_send(self, message: Message) -> bool:
         if self._stopped:
             return False
-        self._node.checker.check_message(message)
+        self._checker.check_message(message)
         self._message = message
         return True
 
@@ -175,7 +184,7 @@ class SimulatedPeers(Peers):
             now = self._replica.clock.now()
             for member in sorted(self._links):
                 self.peering.introduce(member, now)
-        self._world.loop.after(RECONNECT_S, self._node.schedule, self._reconnect)
+        self._world.loop.after(RECONNECT_S, self._machine.schedule, self._reconnect)
 
     def _reject(self, member: int, reason: str) -> None:
         """Reject a member; it is notified after a delay."""
@@ -199,7 +208,7 @@ class SimulatedPeers(Peers):
             self._unreachable_pending.discard(member)
             self.peering.on_unreachable(member)
 
-        self._node.schedule(report)
+        self._machine.schedule(report)
 
 
 def describe_payload(sender: int, payload: bytes) -> str:

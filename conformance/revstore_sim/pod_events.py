@@ -8,8 +8,8 @@ from revstore.interfaces.consensus import ConfChange, ConfChangeType
 from revstore_features.membership.automatic.surveyor import remove_surplus
 from revstore_sim.cluster import Actor
 from revstore_sim.coroutines import drive
+from revstore_sim.machine import MachineClock
 from revstore_sim.messenger import SimulatedMessenger
-from revstore_sim.node import NodeClock
 from revstore_sim.pods import Pod, PodCluster, roster_of
 
 OUTAGE_S = 14.0
@@ -25,7 +25,7 @@ class PodEvents(Actor):
 
     def __init__(self, cluster: PodCluster) -> None:
         super().__init__(cluster, "pod events")
-        clock = NodeClock(self.loop, 1.0, 0.0)
+        clock = MachineClock(self.loop, 1.0, 0.0)
         self._messenger = SimulatedMessenger(self.network, cluster.pods, clock)
         self._sleep = self._messenger.sleep
 

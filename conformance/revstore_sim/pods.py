@@ -23,7 +23,7 @@ from revstore_sim.coroutines import drive
 from revstore_sim.disk import Disk
 from revstore_sim.messenger import SimulatedMessenger
 from revstore_sim.node import Node
-from revstore_sim.repairs import NodeFiles, RepairProcess
+from revstore_sim.repairs import MachineFiles
 from revstore_sim.world import World
 
 
@@ -51,7 +51,7 @@ class PodCluster(SimCluster):
         self.size = size
         for number in range(len(self.pods) + 1, size + 1):
             pod = Pod(self, number)
-            pod.on_crash = self._restart_later
+            pod.on_crash = partial(self._restart_later, pod)
             self.pods.append(pod)
             self.nodes.append(pod)
         for pod in self.pods[:size]:
@@ -67,7 +67,7 @@ class PodCluster(SimCluster):
         node.flags = replace(
             node.flags, initial_cluster=roster, initial_cluster_state=state
         )
-        node.process = RepairProcess(node)
+        node.new_process()
         if self.network.chance(self.world.profile.second_power_cut):
             node.disk.operations_until_power_cut = self._random.randint(1, 12)
         if not needs_identity(node.files):
@@ -180,14 +180,14 @@ class Pod(Node):
             super()._on_stopped()
 
 
-class _PodFiles(NodeFiles):
-    _node: Pod
+class _PodFiles(MachineFiles):
+    _machine: Pod
 
     def is_empty(self) -> bool:
-        return self._node.disk not in self._node.cluster.owners
+        return self._machine.disk not in self._machine.cluster.owners
 
     def set_aside(self, *, keep_log: bool) -> None:
-        pod = self._node
+        pod = self._machine
         pod.disk.before()
         if member := pod.cluster.owners.pop(pod.disk, 0):
             pod.observations.forget(pod.name, member)

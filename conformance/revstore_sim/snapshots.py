@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, cast
 
 from revstore.errors import RevstoreError
 from revstore.interfaces.consensus import Message
@@ -18,35 +17,24 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.storage.snapshots import (
     IncomingSnapshot,
     OutgoingSnapshot,
-    SnapshotReceiver,
 )
 from revstore_sim.links import STALL_TIMEOUT_S
-
-if TYPE_CHECKING:
-    from revstore_sim.node import Node
-    from revstore_sim.peers import SimulatedPeers
-
-
-@dataclass(eq=False)
-class SnapshotTarget:
-    """Receives snapshots for the lifetime of one process, or of one backend copy."""
-
-    node: Node
-    receiver: SnapshotReceiver
+from revstore_sim.machine import Machine
+from revstore_sim.network import SnapshotTarget
 
 
 @dataclass(eq=False)
 class SnapshotSource:
     """Sends snapshots for the lifetime of one process."""
 
-    node: Node
+    machine: Machine
     replica: Replica
     generation: int
 
     def run(self, action: Callable[[], None]) -> None:
         """Run ``action`` in this process, unless it has exited."""
-        if self.node.generation == self.generation:
-            self.node.schedule(action)
+        if self.machine.generation == self.generation:
+            self.machine.schedule(action)
 
     def send(self, message: Message) -> None:
         self.replica.snapshots.start_sending(
@@ -56,10 +44,10 @@ class SnapshotSource:
 
 class SnapshotTransfer:
     def __init__(self, source: SnapshotSource, outgoing: OutgoingSnapshot) -> None:
-        self._network = source.node.network
+        self._network = source.machine.network
         self._source = source
         self._outgoing = outgoing
-        self._from, self._to = source.node.member_id, outgoing.message.to
+        self._from, self._to = source.machine.member_id, outgoing.message.to
         self._target: SnapshotTarget | None = None
         self._incoming: IncomingSnapshot | None = None
         self._closed = False
@@ -133,7 +121,7 @@ class SnapshotTransfer:
 
     def _run_at_target(self, action: Callable[[], None]) -> None:
         def arrive() -> None:
-            peers = cast("SimulatedPeers | None", self._network.receivers.get(self._to))
+            peers = self._network.receivers.get(self._to)
             target = peers.snapshots if peers else self._network.copying.get(self._to)
             if target is None:
                 self._abort("the member is down")
@@ -142,7 +130,7 @@ class SnapshotTransfer:
                 self._abort("the member has restarted")
                 return
             self._target = target
-            target.node.schedule(partial(self._run_if_open, action))
+            target.schedule(partial(self._run_if_open, action))
 
         self._transmit((self._from, self._to), arrive)
 
@@ -185,4 +173,4 @@ class SnapshotTransfer:
         loop.after(delay((self._to, self._from)), source.run, fail)
         if target is not None and self._incoming is not None:
             discard = partial(target.receiver.discard, self._incoming)
-            loop.after(delay((self._from, self._to)), target.node.schedule, discard)
+            loop.after(delay((self._from, self._to)), target.schedule, discard)

@@ -18,6 +18,7 @@ from revstore_member.replica.peers.codec import encode_message
 from revstore_member.replica.peers.peering import CALL
 from revstore_sim import framings
 from revstore_sim.framings import TcpFraming
+from revstore_sim.links import open_link
 from revstore_sim.network import Network
 from revstore_sim.profile import CALM, HARSH, Profile
 from revstore_sim.world import Violation, World
@@ -34,7 +35,7 @@ class Harness:
         self.network = Network(self.world)
         self.received: list[tuple[Lane, bytes]] = []
         self.on_broken = Mock()
-        self.link = self.network.link(1, 2, self.on_broken)
+        self.link = open_link(self.network, (1, 2), self.on_broken)
         self.restart_receiver()
 
     def restart_receiver(self, accepts: bool = True) -> None:

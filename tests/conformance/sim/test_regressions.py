@@ -145,7 +145,7 @@ def test_new_member_can_respond_after_an_early_restart(sim: StableCluster) -> No
 def test_member_follows_leader_added_while_it_was_down(sim: StableCluster) -> None:
     """The member did not know the leader, so it never caught up (seed 13)."""
     stopped = sim.follower()
-    stopped.on_crash = lambda node: None
+    stopped.on_crash = lambda: None
     stopped.crash(power=False)
     added = sim.add_member(learner=False).member_id
     sim.run_for(2.0)
