@@ -16,7 +16,7 @@ import pytest
 from revstore.common import open_file_limit
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.proto import rpc_pb2
-from revstore_grpc.plugin import CAPABILITIES
+from revstore_grpc.declarations import CAPABILITIES
 from revstore_http2.codes import PREFACE
 from revstore_member.server.client_sockets import _descriptor_shares
 from tests.support.http2.wire import settings

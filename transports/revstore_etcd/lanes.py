@@ -10,24 +10,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from aiohttp import ClientError, ClientResponse, ClientTimeout
+from aiohttp import ClientError, ClientResponse, ClientSession, ClientTimeout
 from aiohttp.web import StreamResponse
 
 from revstore.errors import TransportError
 from revstore.interfaces.etcd_peers import HttpReply
 from revstore.interfaces.peers import REMOVED, Lane, OutgoingStream
 from revstore_etcd import identity
+from revstore_etcd.client import PeerClient
 from revstore_etcd.framing import AppendStream, MessageStream
 from revstore_etcd.snapshots import SnapshotUpload
 from revstore_net.errors import ProtocolError
 from revstore_net.link import log_violation, wake
-from revstore_net.peers.base import Peer
-from revstore_net.peers.lanes import BaseLane
-
-if TYPE_CHECKING:
-    from revstore_etcd.peers import RaftHttpPeers
+from revstore_net.peers.lanes import BaseLane, Peer
 
 HEARTBEATS_PER_TIMEOUT = 3
 WRITE_BYTES_TARGET = 256 * 1024
@@ -38,9 +35,16 @@ PIPELINE_MESSAGES_MAX = 64
 class StreamLane(BaseLane):
     """The control or log lane, with one HTTP stream in each direction."""
 
-    def __init__(self, owner: RaftHttpPeers, peer: Peer, kind: Lane) -> None:
+    def __init__(
+        self,
+        peer: Peer,
+        kind: Lane,
+        session: ClientSession,
+        deliver: Callable[[int, Lane, bytes], None],
+    ) -> None:
         super().__init__(peer, kind)
-        self._owner = owner
+        self._session = session
+        self._deliver = deliver
         self._codec = AppendStream if kind is Lane.LOG else MessageStream
         self._writer: StreamResponse | None = None
         self._writer_waiter: asyncio.Future[None] | None = None
@@ -53,7 +57,7 @@ class StreamLane(BaseLane):
 
     def start(self) -> None:
         if self._task is None:
-            self._task = self._owner.track(self._read_forever())
+            self._task = self.peer.context.track(self._read_forever())
 
     def restart(self) -> None:
         self._cancel_task()
@@ -125,7 +129,7 @@ class StreamLane(BaseLane):
             sock_connect=options.connect_timeout_s, sock_read=options.probe_timeout_s
         )
         try:
-            async with self._owner.session.get(
+            async with self._session.get(
                 f"{url}{codec.path}{options.member_id:x}",
                 headers=identity.request_headers(options, member),
                 timeout=timeout,
@@ -136,7 +140,7 @@ class StreamLane(BaseLane):
                 self._report_connected()
                 async for data in response.content.iter_any():
                     for payload in codec.feed(data):
-                        self._owner.deliver(member, self.kind, payload)
+                        self._deliver(member, self.kind, payload)
                 return TransportError("the member closed the connection")
         except ProtocolError as exc:
             log_violation(url, str(exc))
@@ -151,16 +155,16 @@ class StreamLane(BaseLane):
         reason = identity.rejection_reason(status, text, response.headers, self.options)
         self._backoff.jump_to_max()
         if status in (403, 410, 412):
-            self._owner.report_rejected(self.peer.member, reason)
+            self.peer.context.report_rejected(self.peer.member, reason)
         return TransportError(f"HTTP status {status}: {reason}")
 
 
 class PipelineLane(BaseLane):
     """The bulk lane, which sends each message or snapshot as a separate POST."""
 
-    def __init__(self, owner: RaftHttpPeers, peer: Peer) -> None:
+    def __init__(self, peer: Peer, client: PeerClient) -> None:
         super().__init__(peer, Lane.BULK)
-        self._owner = owner
+        self._client = client
         self._pending: deque[bytes] = deque()
         self._uploads: set[SnapshotUpload] = set()
         self._paused_until = 0.0
@@ -175,13 +179,13 @@ class PipelineLane(BaseLane):
             return False
         self._pending.append(payload)
         if self._task is None:
-            self._task = self._owner.track(self._post_pending())
+            self._task = self.peer.context.track(self._post_pending())
         return True
 
     async def open_stream(self, meta: bytes) -> OutgoingStream:
         # Snapshots are expensive, so first check that the peer is up.
         await self._request("GET", PROBE_PATH)
-        upload = SnapshotUpload(self._owner, self.peer.member, meta)
+        upload = SnapshotUpload(self._client, self.peer, meta)
         self._uploads.add(upload)
         upload.task.add_done_callback(lambda _: self._uploads.discard(upload))
         return upload
@@ -208,12 +212,12 @@ class PipelineLane(BaseLane):
         except TransportError:
             return False
         if reply.status == 403:
-            self._owner.report_rejected(self.peer.member, REMOVED)
+            self.peer.context.report_rejected(self.peer.member, REMOVED)
         return reply.status == 204
 
     async def _request(self, method: str, path: str, body: bytes = b"") -> HttpReply:
         """Send a request that a working member answers at once."""
         member, timeout_s = self.peer.member, self.options.probe_timeout_s
-        return await self._owner.request(
+        return await self._client.request(
             member, method, path, body, response_timeout_s=timeout_s
         )

@@ -7,9 +7,8 @@ from collections.abc import Callable
 from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
 from revstore.interfaces.plugin_tools import install_hint
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-CAPABILITIES = TransportCapabilities(peers=True, etcd_peers=True, tls=True)
+from revstore.interfaces.transport import Transport
+from revstore_etcd.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

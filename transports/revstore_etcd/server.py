@@ -9,7 +9,6 @@ import asyncio
 import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from aiohttp import ClientError
 from aiohttp.web import BaseRequest, Response, Server, StreamResponse
@@ -26,12 +25,8 @@ from revstore_etcd.snapshots import PATH as SNAPSHOT_PATH
 from revstore_etcd.snapshots import SnapshotDownload
 from revstore_net.errors import HttpStatusError
 from revstore_net.link import CLOSE_S
-from revstore_net.peers.base import STOPPING, log_rejection
+from revstore_net.peers.base import STOPPING, BasePeers, log_rejection
 from revstore_net.peers.streams import SENDER_GONE
-
-if TYPE_CHECKING:
-    from revstore_etcd.peers import RaftHttpPeers
-
 
 REQUEST_BYTES_MAX = 64 * 1024
 """Maximum size of a non-Raft request."""
@@ -49,8 +44,8 @@ FROM_BROWSER = "this port is for members, and refuses requests from web browsers
 class PeerServer:
     """Handles peer requests."""
 
-    def __init__(self, owner: RaftHttpPeers, handler: PeerHandler) -> None:
-        self._owner = owner
+    def __init__(self, peers: BasePeers, handler: PeerHandler) -> None:
+        self._peers = peers
         self._handler = handler
         self._downloads: set[SnapshotDownload] = set()
         self.protocol = Server(
@@ -76,7 +71,7 @@ class PeerServer:
 
     async def _respond(self, request: BaseRequest) -> StreamResponse:
         headers = {
-            identity.CLUSTER: f"{self._owner.options.cluster_id:x}",
+            identity.CLUSTER: f"{self._peers.options.cluster_id:x}",
             identity.VERSION: ETCD_API_VERSION,
         }
         try:
@@ -111,46 +106,46 @@ class PeerServer:
         if path == SNAPSHOT_PATH and request.method == "POST":
             return await self._receive_snapshot(request, sender)
         if path == "/raft" and request.method == "POST":
-            body = await self._read_body(request, self._owner.options.message_bytes_max)
-            self._owner.deliver(sender, Lane.CONTROL, body)
+            body = await self._read_body(request, self._peers.options.message_bytes_max)
+            self._peers.deliver(sender, Lane.CONTROL, body)
             return Response(status=204)
         raise HttpStatusError(404, "404 page not found")
 
     def _authenticate(self, request: BaseRequest, sender: int) -> None:
         """Validate a Raft request's headers."""
-        owner = self._owner
+        peers = self._peers
         headers = request.headers
         cluster = identity.parse_id(headers.get(identity.CLUSTER, ""))
-        local_id = owner.options.member_id
+        local_id = peers.options.member_id
         # Only stream requests specify a recipient.
         to = identity.parse_id(headers.get(identity.RECIPIENT, f"{local_id:x}"))
-        reason = owner.addressing_error(cluster, to, sender)
+        reason = peers.addressing_error(cluster, to, sender)
         if reason:
-            wrong_cluster = cluster != owner.options.cluster_id
+            wrong_cluster = cluster != peers.options.cluster_id
             body = identity.CLUSTER_MISMATCH if wrong_cluster else reason
             raise _rejection(request, sender, 412, reason, body)
         if not identity.is_compatible(headers):
-            owner.report_rejected(sender, INCOMPATIBLE)
+            peers.report_rejected(sender, INCOMPATIBLE)
             raise _rejection(request, sender, 412, INCOMPATIBLE)
-        reason = owner.rejection_reason(sender)
+        reason = peers.rejection_reason(sender)
         if reason:
             status = 410 if request.method == "GET" else 403
             raise _rejection(request, sender, status, reason)
         urls = headers.get(identity.URLS, "")
-        if urls and owner.peer(sender) is None:
+        if urls and peers.peer(sender) is None:
             self._handler.on_introduced(sender, urls.split(","))
-        owner.on_contact(sender)
+        peers.on_contact(sender)
 
     def _check_certificate(self, request: BaseRequest, sender: int) -> None:
         address = request.remote or ""
         certificate = request.get_extra_info("peercert")
-        if reason := self._owner.certificate_error(sender, certificate, address):
+        if reason := self._peers.certificate_error(sender, certificate, address):
             raise _rejection(request, sender, 403, reason)
 
     async def _send_messages(
         self, request: BaseRequest, sender: int, lane: Lane, headers: Mapping[str, str]
     ) -> StreamResponse:
-        peer = self._owner.peer(sender)
+        peer = self._peers.peer(sender)
         if peer is None:
             raise _rejection(request, sender, 404, SENDER_UNKNOWN)
         response = StreamResponse(headers=headers)
@@ -163,12 +158,12 @@ class PeerServer:
     async def _receive_snapshot(
         self, request: BaseRequest, sender: int
     ) -> StreamResponse:
-        owner = self._owner
-        download = SnapshotDownload(owner.loop, sender, request.content)
+        peers = self._peers
+        download = SnapshotDownload(peers.loop, sender, request.content)
         self._downloads.add(download)
         try:
-            await download.read_meta(owner.meta_bytes_max)
-            owner.deliver_stream(download)
+            await download.read_meta(peers.meta_bytes_max)
+            peers.deliver_stream(download)
             rejection = await asyncio.shield(download.rejection)
         except TransportError as exc:
             raise HttpStatusError(400, f"{exc}") from exc
@@ -184,7 +179,7 @@ class PeerServer:
         if self._handler.http is None:
             raise HttpStatusError(404, "404 page not found")
         body = await self._read_body(request, REQUEST_BYTES_MAX)
-        response: asyncio.Future[Response] = self._owner.loop.create_future()
+        response: asyncio.Future[Response] = self._peers.loop.create_future()
 
         def respond(
             status: int, headers: Mapping[str, str], body: bytes | HttpBody

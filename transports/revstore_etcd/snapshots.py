@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING
 
 from aiohttp import ClientError, StreamReader
 
 from revstore.errors import TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, OutgoingStream
+from revstore_etcd.client import PeerClient
 from revstore_etcd.framing import UINT64
 from revstore_net.errors import size_error
+from revstore_net.peers.lanes import Peer
 from revstore_net.peers.streams import SENDER_GONE
-
-if TYPE_CHECKING:
-    from revstore_etcd.peers import RaftHttpPeers
 
 PATH = "/raft/snapshot"
 
@@ -27,13 +25,13 @@ PATH = "/raft/snapshot"
 class SnapshotUpload(OutgoingStream):
     """The sending end of a snapshot transfer."""
 
-    def __init__(self, owner: RaftHttpPeers, member: int, meta: bytes) -> None:
-        self._owner = owner
-        self._member = member
+    def __init__(self, client: PeerClient, peer: Peer, meta: bytes) -> None:
+        self._client = client
+        self._member = peer.member
         self._chunks: asyncio.Queue[bytes | None] = asyncio.Queue(1)
         self._chunks.put_nowait(UINT64.pack(len(meta)) + meta)
         self._reason = ""
-        self.task = owner.track(self._run())
+        self.task = peer.context.track(self._run())
 
     async def write(self, chunk: bytes) -> None:
         put = asyncio.ensure_future(self._chunks.put(chunk))
@@ -64,7 +62,7 @@ class SnapshotUpload(OutgoingStream):
 
     async def _run(self) -> None:
         try:
-            reply = await self._owner.request(self._member, "POST", PATH, self._body())
+            reply = await self._client.request(self._member, "POST", PATH, self._body())
             if reply.status != 204:
                 text = reply.body.decode(errors="replace").strip()
                 self._reason = f"rejected with HTTP status {reply.status}: {text}"

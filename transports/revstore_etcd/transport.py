@@ -17,8 +17,9 @@ from revstore.interfaces.peers import (
 from revstore.interfaces.transport import ClientServer, ServeOptions, ServiceTable
 from revstore.proto import rpc_pb2
 from revstore_etcd import identity
-from revstore_etcd.peers import RaftHttpPeers, client_session, parse_address
-from revstore_etcd.plugin import CAPABILITIES
+from revstore_etcd.client import client_session
+from revstore_etcd.declarations import CAPABILITIES
+from revstore_etcd.peers import RaftHttpPeers, parse_address
 from revstore_net.peers.dialer import query_dialer
 
 

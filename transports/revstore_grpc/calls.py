@@ -199,7 +199,7 @@ class GrpcStream(ServerStream):
     """A streaming call."""
 
     def __init__(self, link: ServerLink, stream_id: int, head: RequestHead) -> None:
-        super().__init__()
+        super().__init__(link.server.backlog)
         self.link = link
         self.id = stream_id
         self.expires = inf
@@ -246,7 +246,7 @@ class GrpcStream(ServerStream):
             link.on_backlog(link.connection.queued_bytes)
 
     def _make_claim(self) -> Claim:
-        return Claim(self.link.server.backlog.room, self.link)
+        return Claim(self._backlog.room, self.link)
 
     def _send_burst(self) -> None:
         if self._burst:

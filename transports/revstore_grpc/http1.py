@@ -24,14 +24,12 @@ import h11
 from revstore.interfaces.transport import HttpBody
 from revstore.interfaces.transport_tools import TEXT
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX
-from revstore_grpc.plain_http import Request, Responder
+from revstore_grpc.plain_http import HttpContext, Request, Responder
 from revstore_net.errors import HttpStatusError
 from revstore_net.idle_connections import idle_connections
 
 if TYPE_CHECKING:
     from asyncio import TimerHandle
-
-    from revstore_grpc.server import ServerLink
 
 STALL_TIMEOUT_S = 30.0
 CHUNK_LINE_BYTES_MAX = 8192
@@ -54,10 +52,10 @@ _LINE_BREAKS = re.compile(r"[\s\0]+")
 class Http1(Responder):
     """Takes over a connection whose client speaks HTTP/1.1."""
 
-    def __init__(self, link: ServerLink) -> None:
-        super().__init__(link)
-        self._transport = link.transport
-        self._body_bytes_max = link.server.limits.body_bytes_max
+    def __init__(self, context: HttpContext, body_bytes_max: int) -> None:
+        super().__init__(context)
+        self._transport = context.link.transport
+        self._body_bytes_max = body_bytes_max
         self._parser = h11.Connection(h11.SERVER, HTTP_HEAD_BYTES_MAX)
         self._input = bytearray()
         """Bytes that the parser has not seen yet."""
@@ -138,7 +136,7 @@ class Http1(Responder):
             self._busy = True
             self._cancel_timer()
             self.serve(request)
-        self._link.track_partial(self.buffered_bytes)
+        self._context.track_partial(self.buffered_bytes)
 
     def _read_request(self) -> Request | None:
         """Return the next request, or None if it is incomplete."""
@@ -254,7 +252,7 @@ class Http1(Responder):
             if self._output:
                 # The pieces are views, which keep their whole response in memory.
                 retained = max(len(memoryview(self._output[0].obj)) - unsent, 0)
-        self._link.server.backlog.set(self._link, unsent, retained)
+        self._context.backlog.set(self._link, unsent, retained)
 
     def _unsent_bytes(self) -> int:
         return sum(map(len, self._output)) + self._transport.get_write_buffer_size()

@@ -59,7 +59,7 @@ _link_ids = count(time_ns())
 async def connect(lane: PeerLane, address: Address) -> OutboundLane:
     """Open a connection for a lane. Raises: OSError, TransportError, NotSent."""
     factory = partial(ClientLink, address, LIMITS)
-    link = await lane.peer.owner.dialer.dial(address, factory)
+    link = await lane.peer.context.dialer.dial(address, factory)
     try:
         return OutboundLane(lane, link)
     except NotSent:

@@ -54,8 +54,8 @@ from revstore_http2.limits import Limits
 from revstore_net.addresses import parse_http_url
 from revstore_net.errors import ProtocolError
 from revstore_net.link import HANDSHAKE_TIMEOUT_S, close_all, log_violation
-from revstore_net.peers.base import STOPPING, BasePeers, Peer, log_rejection
-from revstore_net.peers.lanes import PeerLane
+from revstore_net.peers.base import STOPPING, BasePeers, log_rejection
+from revstore_net.peers.lanes import Peer, PeerLane
 from revstore_net.peers.streams import (
     PEER_STREAMS_MAX,
     SENDER_GONE,

@@ -4,23 +4,24 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+
+import msgspec
 
 from revstore.interfaces.transport import (
     HTTP_CLIENT_NAME,
     GiveUp,
     HttpBody,
+    HttpHandler,
     HttpReply,
     HttpUpload,
     OnRoom,
 )
 from revstore_grpc.limits import TOKEN_CHARACTERS_MAX
+from revstore_grpc.link import Link
 from revstore_http2.events import UploadStarted
+from revstore_http2.server import ServerConnection
 from revstore_net.response_room import Claim
-from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
-
-if TYPE_CHECKING:
-    from revstore_grpc.server import ServerLink
+from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR, Backlog
 
 Request = tuple[str, str, Mapping[str, str], bytes]
 """Method, target, headers and body."""
@@ -29,12 +30,25 @@ PUMP_BYTES = 256 * 1024
 """A streamed body gives up the event loop once it has produced this much."""
 
 
+class HttpContext(msgspec.Struct, frozen=True):
+    """A client's connection, and the server's parts that its plain requests use."""
+
+    link: Link
+    client_name: str
+    """The common name from the client's verified certificate."""
+    handler: HttpHandler | None
+    backlog: Backlog
+    track_partial: Callable[[int], None]
+    """Accounts for the bytes that the connection's partial requests hold."""
+
+
 class Responder(HttpReply):
     """Passes requests to the handler and streams response bodies with backpressure."""
 
-    def __init__(self, link: ServerLink) -> None:
-        self._link = link
-        self._loop = link.loop
+    def __init__(self, context: HttpContext) -> None:
+        self._context = context
+        self._link = context.link
+        self._loop = context.link.loop
         self._body: HttpBody | None = None
         self._cancel_request: GiveUp | None = None
         """Set only while a response is awaited, as it keeps the request in memory."""
@@ -54,13 +68,13 @@ class Responder(HttpReply):
         """Send parts of a streamed body."""
 
     def serve(self, request: Request) -> None:
-        handler = self._link.server.http
+        handler = self._context.handler
         assert handler is not None
         secure = self._link.transport.get_extra_info("sslcontext") is not None
         method, target, headers, body = request
         headers = {**headers, ":peer": self._link.peer_name}
-        if self._link.client_name:
-            headers[HTTP_CLIENT_NAME] = self._link.client_name
+        if self._context.client_name:
+            headers[HTTP_CLIENT_NAME] = self._context.client_name
         token = headers.get("authorization", "")
         if 0 < len(token) <= TOKEN_CHARACTERS_MAX:
             self._link.last_metadata = {"authorization": token}
@@ -77,12 +91,12 @@ class Responder(HttpReply):
         claim, self._claim = self._claim, None
         if claim is not None:
             size = 0 if isinstance(body, HttpBody) else len(body)
-            if self._link.server.backlog.maybe_accept(size, claim):
+            if self._context.backlog.maybe_accept(size, claim):
                 self._on_accepted()
         self._respond(status, headers, body)
 
     def claim_room(self, size: int, on_room: OnRoom) -> bool:
-        self._claim = self._claim or Claim(self._link.server.backlog.room, self._link)
+        self._claim = self._claim or Claim(self._context.backlog.room, self._link)
         return self._claim.request(size, on_room)
 
     def _on_accepted(self) -> None:
@@ -140,8 +154,11 @@ class Responder(HttpReply):
 class Http2Upload(HttpUpload):
     """A body that stays in its HTTP/2 stream, where it counts as a partial request."""
 
-    def __init__(self, link: ServerLink, event: UploadStarted) -> None:
-        self._link = link
+    def __init__(
+        self, context: HttpContext, connection: ServerConnection, event: UploadStarted
+    ) -> None:
+        self._context = context
+        self._connection = connection
         self._id = event.stream_id
         self.buffer = event.buffer
         self.is_complete = False
@@ -151,25 +168,32 @@ class Http2Upload(HttpUpload):
         self.wake = wake
 
     def take(self, count: int) -> bytes:
-        link = self._link
-        taken = link.connection.take_body(self._id, self.buffer, count)
-        if not link.closing:
-            link.track_partial(link.connection.buffered_bytes)
+        taken = self._connection.take_body(self._id, self.buffer, count)
+        if not self._context.link.closing:
+            self._context.track_partial(self._connection.buffered_bytes)
         return taken
 
 
 class Http2Response(Responder):
-    """An HTTP/2 response. It stays in ``ServerLink.responses`` until it completes."""
+    """An HTTP/2 response. It stays in its connection's ``responses`` until it completes."""
 
     upload: Http2Upload | None = None
 
-    def __init__(self, link: ServerLink, stream_id: int) -> None:
-        super().__init__(link)
+    def __init__(
+        self,
+        context: HttpContext,
+        connection: ServerConnection,
+        responses: dict[int, Http2Response],
+        stream_id: int,
+    ) -> None:
+        super().__init__(context)
+        self._connection = connection
+        self._responses = responses
         self._id = stream_id
-        link.responses[stream_id] = self
+        responses[stream_id] = self
 
     def serve_upload(self, event: UploadStarted) -> None:
-        self.upload = Http2Upload(self._link, event)
+        self.upload = Http2Upload(self._context, self._connection, event)
         request = event.request
         self.serve((request.method, request.path, request.headers, b""))
 
@@ -187,10 +211,10 @@ class Http2Response(Responder):
         """Stop receiving events. Return False if the response had already ended."""
         if self.upload is not None:
             self.upload.wake = None  # Break the reference cycle with its reader.
-        return self._link.responses.pop(self._id, None) is not None
+        return self._responses.pop(self._id, None) is not None
 
     def _on_accepted(self) -> None:
-        self._link.connection.exempt(self._id)
+        self._connection.exempt(self._id)
 
     def _respond(
         self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
@@ -198,10 +222,10 @@ class Http2Response(Responder):
         link = self._link
         if not isinstance(body, HttpBody):
             if self._maybe_end():
-                link.connection.respond(self._id, status, headers.items(), body)
-                link.on_backlog(link.connection.queued_bytes)
-        elif self._id in link.responses:
-            link.connection.respond(self._id, status, headers.items(), None)
+                self._connection.respond(self._id, status, headers.items(), body)
+                link.on_backlog(self._connection.queued_bytes)
+        elif self._id in self._responses:
+            self._connection.respond(self._id, status, headers.items(), None)
             self._stream(body)
         else:
             body.close()
@@ -210,11 +234,11 @@ class Http2Response(Responder):
     def _write_chunks(self, chunks: list[bytes], is_end: bool) -> None:
         link = self._link
         for chunk in chunks:
-            queued = link.connection.send_body(self._id, chunk)
+            queued = self._connection.send_body(self._id, chunk)
             self.paused = queued >= STREAM_QUEUE_BYTES_FLOOR
             if queued < 0:
                 self.cancel()
                 break
         if is_end and self._maybe_end():
-            link.connection.end_body(self._id)
+            self._connection.end_body(self._id)
         link.schedule_flush()

@@ -5,17 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-CAPABILITIES = TransportCapabilities(
-    clients=True,
-    peers=True,
-    tls=True,
-    http=True,
-    channel_schemes=("http", "https", "unix", "unixs"),
-    groups_calls=True,
-    checks_descriptors=True,
-)
+from revstore.interfaces.transport import Transport
+from revstore_grpc.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

@@ -44,7 +44,7 @@ from revstore_grpc.limits import (
     STREAM_QUEUE_BYTES_RESUME,
 )
 from revstore_grpc.link import Link
-from revstore_grpc.plain_http import Http2Response
+from revstore_grpc.plain_http import Http2Response, HttpContext
 from revstore_http2.codes import DEFAULT_FRAME_BYTES, PREFACE
 from revstore_http2.events import (
     Cancelled,
@@ -452,10 +452,10 @@ class ServerLink(Link):
             case HttpRequest():
                 self._count_plain_request()
                 request = event.method, event.path, event.headers, event.body
-                Http2Response(self, event.stream_id).serve(request)
+                self._make_response(event.stream_id).serve(request)
             case UploadStarted():
                 self._count_plain_request()
-                Http2Response(self, event.stream_id).serve_upload(event)
+                self._make_response(event.stream_id).serve_upload(event)
             case UploadContinued() if response := self.responses.get(event.stream_id):
                 response.on_upload(event.is_complete)
             case OtherProtocol() if self.server.http is not None:
@@ -510,7 +510,18 @@ class ServerLink(Link):
     def _make_http1(self) -> Http1:
         from revstore_grpc.http1 import Http1  # Slow, and gRPC does not need it.
 
-        return Http1(self)
+        return Http1(self._make_http_context(), self.server.limits.body_bytes_max)
+
+    def _make_response(self, stream_id: int) -> Http2Response:
+        context = self._make_http_context()
+        return Http2Response(context, self.connection, self.responses, stream_id)
+
+    def _make_http_context(self) -> HttpContext:
+        # The link does not keep it, because that would be a reference cycle.
+        server = self.server
+        return HttpContext(
+            self, self.client_name, server.http, server.backlog, self.track_partial
+        )
 
     def _receive_http1(self, http1: Http1, data: bytes) -> None:
         http1.receive(data)

@@ -13,7 +13,7 @@ from revstore.interfaces.peers import (
     PeerTransport,
 )
 from revstore.interfaces.transport import ServeOptions, ServiceTable
-from revstore_grpc.plugin import CAPABILITIES
+from revstore_grpc.declarations import CAPABILITIES
 from revstore_net.addresses import parse_listen_url
 
 if TYPE_CHECKING:

@@ -54,7 +54,6 @@ async def abort(context: Context, error: ApiError) -> NoReturn:
 
 class _ContextCall(Call):
     def __init__(self, context: Context, client_name: str) -> None:
-        super().__init__()
         self._context = context
         # Services may ask for these after the call has ended (invariant 5).
         self._peer = str(context.peer())
@@ -128,8 +127,8 @@ class GrpcioStream(_ContextCall, ServerStream):
     def __init__(
         self, context: Context, backlog: Backlog, client_name: str = ""
     ) -> None:
-        super().__init__(context, client_name)
-        self._backlog = backlog
+        _ContextCall.__init__(self, context, client_name)
+        ServerStream.__init__(self, backlog)
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._congested = False

@@ -30,7 +30,7 @@ from revstore.interfaces.channel import (
     NotSent,
 )
 from revstore.interfaces.plugin_tools import native, socket_path
-from revstore_grpcio.plugin import CAPABILITIES
+from revstore_grpcio.declarations import CAPABILITIES
 from revstore_grpcio.tls import client_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url

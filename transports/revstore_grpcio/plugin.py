@@ -7,14 +7,8 @@ from collections.abc import Callable
 from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
 from revstore.interfaces.plugin_tools import install_hint
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-CAPABILITIES = TransportCapabilities(
-    clients=True,
-    peers=False,
-    tls=True,
-    channel_schemes=("http", "https", "unix", "unixs"),
-)
+from revstore.interfaces.transport import Transport
+from revstore_grpcio.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

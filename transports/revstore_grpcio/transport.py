@@ -32,7 +32,7 @@ from revstore.interfaces.transport_tools import (
     unimplemented,
 )
 from revstore_grpcio.calls import Context, GrpcioStream, UnaryCall, abort
-from revstore_grpcio.plugin import CAPABILITIES
+from revstore_grpcio.declarations import CAPABILITIES
 from revstore_grpcio.tls import ServerTls
 from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url

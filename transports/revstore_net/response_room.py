@@ -25,16 +25,12 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from revstore.errors import STOPPED, ApiError, Code
 from revstore.interfaces.plugin_tools import get_logger
 from revstore.interfaces.transport import OnRoom
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore_net.inflight_requests import InflightRequests
-
-if TYPE_CHECKING:
-    from revstore_net.unread_responses import Backlog
 
 SHARE_FACTOR = 4
 WAITING_MAX = 32_768
@@ -99,14 +95,21 @@ class Room:
     """A server's room for large responses."""
 
     def __init__(
-        self, backlog: Backlog, time: Callable[[], float], bytes_max: int
+        self,
+        time: Callable[[], float],
+        bytes_max: int,
+        can_disconnect: Callable[[Hashable], bool],
+        evict_slow_clients: Callable[[Hashable], None],
     ) -> None:
+        """``evict_slow_clients`` gets the client that holds the overflow, or None."""
         self.claimed = 0
         self.waiting = 0
         self.capacity = bytes_max + bytes_max // SHARE_FACTOR
         """Chosen so that any responses of ``bytes_max`` in all fit."""
-        self.backlog = backlog
         self._time = time
+        self._can_disconnect = can_disconnect
+        self._evict_slow_clients = evict_slow_clients
+        self._backlog_bytes = 0
         self._held: dict[Hashable, int] = {}
         """Each connection's claims and backlog."""
         self._overflow: _Overflow | None = None
@@ -187,6 +190,7 @@ class Room:
 
     def on_backlog(self, client: Hashable, growth: int) -> None:
         """Account for a change in a connection's unread responses."""
+        self._backlog_bytes += growth
         self._hold(client, growth)
         if growth < 0:
             self._maybe_end_overflow()
@@ -212,7 +216,7 @@ class Room:
     def _fits(self, claim: Claim, size: int) -> bool:
         """Return True if a claim can have this size under invariant 1."""
         held = self._held_besides(claim) + size
-        used = self.backlog.total + self.claimed - claim.size + size
+        used = self._backlog_bytes + self.claimed - claim.size + size
         if overflow := self._overflow:
             used -= overflow.size
             if overflow.client == claim.client:
@@ -243,7 +247,7 @@ class Room:
             return
         # A response counts in full until its last byte is sent.
         held = self._held.get(overflow.client, 0)
-        used = self.backlog.total + self.claimed
+        used = self._backlog_bytes + self.claimed
         if held < overflow.size or self._is_fair(held, used):
             self._overflow = None
 
@@ -290,9 +294,9 @@ class Room:
         self._maybe_end_overflow()
         overflow = self._overflow
         if overflow is None or overflow.claim is not None:
-            self.backlog.evict_slow_clients()
-        elif self.backlog.can_disconnect(overflow.client):
-            self.backlog.evict_slow_clients(overflow.client)
+            self._evict_slow_clients(None)
+        elif self._can_disconnect(overflow.client):
+            self._evict_slow_clients(overflow.client)
         elif self._time() - overflow.queued_at >= STUCK_S:
             overflow.queued_at = self._time()  # Later calls get their time too.
             self._fail_waiting(NO_ROOM)

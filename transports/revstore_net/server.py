@@ -144,7 +144,8 @@ class LinkConnection(ClientConnection):
 class ServerStream(Stream):
     """A streaming call. An exception in its handler fails only this call (T-05)."""
 
-    def __init__(self) -> None:
+    def __init__(self, backlog: Backlog) -> None:
+        self._backlog = backlog
         self.handler = NULL_HANDLER
         self.done = False
         """Once this is set, the only callback that can still run is ``on_cancel``."""
@@ -201,7 +202,7 @@ class ServerStream(Stream):
         claim, self._claim = self._claim, None
         if claim is not None:
             # A stream's message is queued even if it has outgrown its room.
-            claim.room.backlog.maybe_accept(size, claim)
+            self._backlog.maybe_accept(size, claim)
 
     @abstractmethod
     def _make_claim(self) -> Claim:

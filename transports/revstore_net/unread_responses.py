@@ -75,7 +75,7 @@ class Backlog:
     ) -> None:
         """With ``is_input``, the bytes come from clients, so growth is progress too."""
         self.total = 0
-        self.room = Room(self, time, bytes_max)
+        self.room = Room(time, bytes_max, self.can_disconnect, self.evict_slow_clients)
         self._reason = reason
         self._time = time
         self._bytes_max = bytes_max

@@ -10,11 +10,8 @@ Every method is called on the event loop, and may raise the library's own except
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from ssl import SSLContext, SSLObject
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from revstore.errors import PluginError
 from revstore.interfaces.channel import Channel, ChannelOptions
@@ -26,6 +23,7 @@ from revstore.interfaces.peers import (
     PeerTransport,
 )
 from revstore.interfaces.transport import ClientServer, ServeOptions, ServiceTable
+from revstore_tcp.byte_connection import SEND_BYTES_MAX, ByteConnection, Endpoint, Serve
 
 if TYPE_CHECKING:
     from revstore_net.addresses import Address
@@ -33,80 +31,6 @@ if TYPE_CHECKING:
     from revstore_net.listen import Audience, BaseListener
 
 __all__ = ["SEND_BYTES_MAX", "ByteConnection", "Endpoint", "FramedTransport", "Serve"]
-
-SEND_BYTES_MAX = 64 * 1024
-"""The most that ``ByteConnection.send`` is given at once."""
-
-
-class ByteConnection(ABC):
-    """One end of a connection that delivers bytes in order, without loss.
-
-    It need not keep the boundaries between sends. One task sends while another
-    receives; both are cancelled before ``close``.
-    """
-
-    @abstractmethod
-    async def send(self, data: bytes) -> None:
-        """Send 1 to ``SEND_BYTES_MAX`` bytes. Raises: anything, if it is broken.
-
-        Wait while the library's buffer is full, or memory has no bound.
-        """
-
-    @abstractmethod
-    async def receive(self) -> bytes:
-        """Wait for more bytes. At the end, return b"" or raise anything."""
-
-    @abstractmethod
-    async def close(self) -> None:
-        """Release the connection at once; unsent data may be lost. Raises: anything.
-
-        It is called once, in the task that connected or served, and is cancelled after
-        a second.
-        """
-
-    @abstractmethod
-    def remote_address(self) -> tuple[str, int] | None:
-        """Return the other end's IP address and port. Raises: anything.
-
-        If the library does not tell, return None. A member's certificate must then be
-        valid for one of its URLs.
-        """
-
-    def ssl_object(self) -> SSLObject | None:
-        """Return what the library made from ``Endpoint.ssl_context``. Raises: anything.
-
-        Only needed with ``takes_ssl_context``, where TLS URLs fail without it.
-        """
-        return None
-
-
-Serve = Callable[[ByteConnection], Coroutine[Any, Any, None]]
-"""Serves an accepted connection, closes it, and then returns. Raises: nothing."""
-
-
-class Endpoint:
-    """The place to listen on or to connect to."""
-
-    def __init__(
-        self, host: str, port: int, authority: str, ssl_context: SSLContext | None
-    ) -> None:
-        self.host = host
-        """An IPv4 or IPv6 address, without brackets. Names are resolved already."""
-        self.port = port
-        """For a listener, 0 asks for any free port."""
-        self.authority = authority
-        """``HOST:PORT`` as in the URL, for a library that takes URLs."""
-        self._ssl_context = ssl_context
-        self._ignores_tls = ssl_context is not None
-
-    @property
-    def ssl_context(self) -> SSLContext | None:
-        """The context for the library, if the URL uses TLS and ``takes_ssl_context``.
-
-        It reloads its files and knows the server's name. Settings on it have no effect.
-        """
-        self._ignores_tls = False
-        return self._ssl_context
 
 
 class FramedTransport(PeerTransport):
@@ -178,9 +102,11 @@ class FramedTransport(PeerTransport):
     def _make_listener(self, audience: Audience) -> BaseListener:
         from revstore_tcp.library.listener import LibraryListener
 
-        return LibraryListener(self, audience)
+        return LibraryListener(
+            audience, self.listen, self.takes_ssl_context, type(self).__name__
+        )
 
     def _make_connector(self) -> Connector:
         from revstore_tcp.library.connector import LibraryConnector
 
-        return LibraryConnector(self)
+        return LibraryConnector(self.connect, self.takes_ssl_context)

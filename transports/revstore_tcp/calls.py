@@ -151,7 +151,7 @@ class TcpStream(TcpCall, ServerStream):
         self, link: ServerLink, stream_id: int, metadata: Mapping[str, str]
     ) -> None:
         TcpCall.__init__(self, link, stream_id, metadata)
-        ServerStream.__init__(self)
+        ServerStream.__init__(self, link.server.backlog)
         self.out = SendQueue(link, stream_id, self._on_writable, self._unregister)
         self._inbox: deque[bytes] = deque()
         self._half_closed = False

@@ -39,7 +39,7 @@ _REJECTIONS = {GoAway.CLUSTER, GoAway.MEMBER, GoAway.REFUSED, GoAway.CERTIFICATE
 
 async def connect(lane: PeerLane, address: Address) -> OutboundLink:
     """Open a connection for a lane. Raises: OSError, TransportError."""
-    return await lane.peer.owner.dialer.dial(address, partial(OutboundLink, lane))
+    return await lane.peer.context.dialer.dial(address, partial(OutboundLink, lane))
 
 
 async def ask(

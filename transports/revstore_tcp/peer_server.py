@@ -16,8 +16,8 @@ from revstore_net.addresses import ParseUrl
 from revstore_net.errors import ProtocolError, size_error
 from revstore_net.link import SOCKETS, Connector, close_all
 from revstore_net.listen import BaseListener
-from revstore_net.peers.base import STOPPING, BasePeers, Peer, log_rejection
-from revstore_net.peers.lanes import PeerLane
+from revstore_net.peers.base import STOPPING, BasePeers, log_rejection
+from revstore_net.peers.lanes import Peer, PeerLane
 from revstore_net.peers.streams import PEER_STREAMS_MAX, TOO_MANY_STREAMS, StreamReader
 from revstore_tcp.framing import Flag, RecordType, record, total_length
 from revstore_tcp.limits import MESSAGE_COST, RECORD_PAYLOAD_MAX, STREAM_WINDOW

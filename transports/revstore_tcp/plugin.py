@@ -5,17 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-CAPABILITIES = TransportCapabilities(
-    clients=True,
-    peers=True,
-    tls=True,
-    channel_schemes=("tcp", "tcps"),
-    groups_calls=True,
-    checks_descriptors=True,
-    tls_schemes=("tcps",),
-)
+from revstore.interfaces.transport import Transport
+from revstore_tcp.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

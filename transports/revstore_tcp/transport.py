@@ -8,8 +8,8 @@ from revstore.interfaces.channel import BlockingLink
 from revstore_net.addresses import Address
 from revstore_net.link import SOCKETS, Connector
 from revstore_tcp.base import FramedTransport
+from revstore_tcp.declarations import CAPABILITIES
 from revstore_tcp.link import parse_tcp_url
-from revstore_tcp.plugin import CAPABILITIES
 
 if TYPE_CHECKING:
     from revstore_net.listen import Audience, BaseListener

@@ -9,9 +9,12 @@ from typing import Any, TypeVar, cast
 import hpack
 import msgspec
 
-from revstore_http2 import ClientConnection, Connection, Limits, ServerConnection
+from revstore_http2.client import ClientConnection
 from revstore_http2.codes import PREFACE, ErrorCode, Flag, FrameType
+from revstore_http2.connection import Connection
 from revstore_http2.events import ConnectionFailed, Event, Route
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 
 UNARY, STREAM, REJECTED = "/t.S/Single", "/t.S/Stream", "/t.S/Refused"
 ROUTES = {

@@ -6,11 +6,12 @@ import hpack
 import msgspec
 
 from revstore.common import kernels
-from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, Setting
 from revstore_http2.errors import HeaderListTooLargeError, HpackError
 from revstore_http2.events import MessageReceived, Request
 from revstore_http2.hpack import Decoder
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from tests.support.http2.traffic import client_traffic
 from tests.support.http2.wire import (
     ACK,

@@ -7,8 +7,7 @@ import gzip
 import pytest
 
 from revstore.errors import Unavailable, UsageError
-from revstore_http2 import ErrorCode
-from revstore_http2.codes import FrameType, Setting
+from revstore_http2.codes import ErrorCode, FrameType, Setting
 from revstore_http2.events import (
     CallEnded,
     CallsAllowed,

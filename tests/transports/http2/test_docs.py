@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import revstore_http2
-from revstore_http2 import Limits
+from revstore_http2.limits import Limits
 from tests.support.repository import REPOSITORY
 
 TEXT = (REPOSITORY / "docs/design/http2.md").read_text()

@@ -4,8 +4,9 @@ import hpack
 import pytest
 
 from revstore.common import kernels
-from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, WINDOW_MAX, ErrorCode, Setting
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from tests.support.http2.wire import (
     ACK,
     END,

@@ -3,8 +3,9 @@
 import hpack
 import pytest
 
-from revstore_http2 import Limits, ServerConnection
 from revstore_http2.codes import PREFACE, Setting
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from tests.support.http2.wire import (
     ACK,
     END,

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from revstore.common import kernels
-from revstore_http2 import ClientConnection, Limits, ServerConnection
+from revstore_http2.client import ClientConnection
 from revstore_http2.codes import PREFACE
 from revstore_http2.events import (
     Cancelled,
@@ -22,6 +22,8 @@ from revstore_http2.events import (
 )
 from revstore_http2.heads import ParsedHead
 from revstore_http2.hpack import Headers
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from tests.support.http2.traffic import client_traffic
 from tests.support.http2.wire import (
     ACK,

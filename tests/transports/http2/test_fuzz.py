@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from revstore_http2 import ClientConnection, Connection, Limits, ServerConnection
+from revstore_http2.client import ClientConnection
 from revstore_http2.codes import PREFACE, ErrorCode, FrameType
+from revstore_http2.connection import Connection
 from revstore_http2.events import (
     CallEnded,
     Cancelled,
@@ -20,6 +21,8 @@ from revstore_http2.events import (
     StreamAborted,
     StreamStarted,
 )
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from revstore_http2.stream import EMPTY
 from tests.support.http2.traffic import client_traffic
 from tests.support.http2.wire import (

@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.errors import ConfigError
-from revstore_http2 import Limits
 from revstore_http2.codes import FrameType
 from revstore_http2.events import (
     Cancelled,
@@ -16,6 +15,7 @@ from revstore_http2.events import (
     UploadContinued,
     UploadStarted,
 )
+from revstore_http2.limits import Limits
 from revstore_http2.metadata import (
     decode_binary,
     decode_timeout,

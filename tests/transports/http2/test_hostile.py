@@ -7,8 +7,7 @@ from math import inf
 
 import pytest
 
-from revstore_http2 import ErrorCode
-from revstore_http2.codes import PREFACE, FrameType, Setting
+from revstore_http2.codes import PREFACE, ErrorCode, FrameType, Setting
 from revstore_http2.events import (
     Cancelled,
     ConnectionFailed,

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from revstore_http2 import ClientConnection, Limits, ServerConnection
+from revstore_http2.client import ClientConnection
 from revstore_http2.codes import Setting
 from revstore_http2.events import (
     CallEnded,
@@ -25,6 +25,8 @@ from revstore_http2.events import (
     StreamStarted,
     Writable,
 )
+from revstore_http2.limits import Limits
+from revstore_http2.server import ServerConnection
 from tests.support.http2.wire import (
     HEAD,
     OK,

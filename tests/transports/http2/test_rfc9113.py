@@ -8,8 +8,7 @@ from __future__ import annotations
 import hpack
 import pytest
 
-from revstore_http2 import ErrorCode
-from revstore_http2.codes import PREFACE, WINDOW_MAX, FrameType, Setting
+from revstore_http2.codes import PREFACE, WINDOW_MAX, ErrorCode, FrameType, Setting
 from revstore_http2.events import (
     Cancelled,
     GoingAway,

@@ -6,8 +6,7 @@ from math import inf
 
 import pytest
 
-from revstore_http2 import ErrorCode
-from revstore_http2.codes import PREFACE, FrameType
+from revstore_http2.codes import PREFACE, ErrorCode, FrameType
 from revstore_http2.events import ConnectionFailed, Drained, Request
 from tests.support.http2.wire import (
     ACK,

@@ -30,9 +30,7 @@ from revstore.interfaces.peers import (
     PeerStats,
 )
 from revstore.interfaces.plugin_tools import (
-    NETWORK_BOUNDS_S,
     QUESTION_SENDER,
-    Histogram,
     QuestionSender,
     get_logger,
 )
@@ -48,51 +46,12 @@ from revstore_net.name_and_crl_checks import (
 )
 from revstore_net.peers.caller_names import CallerNames, CheckedConnection
 from revstore_net.peers.dialer import Dialer
-from revstore_net.peers.lanes import BaseLane
+from revstore_net.peers.lanes import BaseLane, LaneContext, Peer
 
 _log = get_logger(__name__)
 
 
 STOPPING = "the member is stopping"
-
-
-class Peer:
-    """A peer's addresses, lanes and statistics."""
-
-    def __init__(self, owner: BasePeers, member: int, addresses: list[Address]) -> None:
-        self.owner = owner
-        self.member = member
-        self.addresses = addresses
-        self.lanes = [owner.make_lane(self, kind) for kind in Lane]
-        self.sent_messages = 0
-        self.sent_bytes = 0
-        self.received_messages = 0
-        self.received_bytes = 0
-        self.dropped_messages = 0
-        self.send_failures = 0
-        self.round_trip_s: float | None = None
-        self.round_trips = Histogram(NETWORK_BOUNDS_S)
-
-    def record_round_trip(self, seconds: float) -> None:
-        self.round_trip_s = seconds
-        self.round_trips.observe(seconds)
-
-    def record_failure(self) -> None:
-        self.send_failures += 1
-        self.owner.report_unreachable(self.member)
-
-    def stats(self) -> PeerStats:
-        return PeerStats(
-            sent_messages=self.sent_messages,
-            sent_bytes=self.sent_bytes,
-            received_messages=self.received_messages,
-            received_bytes=self.received_bytes,
-            dropped_messages=self.dropped_messages,
-            send_failures=self.send_failures,
-            round_trip_s=self.round_trip_s,
-            round_trips=self.round_trips,
-            connected=self.lanes[Lane.CONTROL].is_open,
-        )
 
 
 class BasePeers(Peers):
@@ -195,7 +154,7 @@ class BasePeers(Peers):
         self._removed.discard(member)
         peer = self._peers.get(member)
         if peer is None:
-            peer = self._peers[member] = Peer(self, member, addresses)
+            peer = self._peers[member] = self._make_peer(member, addresses)
             peer.lanes[Lane.CONTROL].start()
             peer.lanes[Lane.LOG].start()
         elif addresses != peer.addresses:
@@ -233,6 +192,21 @@ class BasePeers(Peers):
     def stats(self, member: int) -> PeerStats:
         peer = self._peers.get(member)
         return peer.stats() if peer is not None else PeerStats()
+
+    def peer(self, member: int) -> Peer | None:
+        """Return the peer with this id, or None if it is unknown."""
+        return self._peers.get(member)
+
+    def _make_peer(self, member: int, addresses: list[Address]) -> Peer:
+        context = LaneContext(
+            loop=self.loop,
+            options=self.options,
+            dialer=self.dialer,
+            track=self.track,
+            report_unreachable=self.report_unreachable,
+            report_rejected=self.report_rejected,
+        )
+        return Peer(context, member, addresses, self.make_lane)
 
     def _accept_connection(self) -> asyncio.Protocol:
         tls = self.options.tls

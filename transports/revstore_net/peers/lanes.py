@@ -1,4 +1,4 @@
-"""Outgoing lanes: queuing, reconnecting and probing."""
+"""A peer and its outgoing lanes: queuing, reconnecting and probing."""
 
 from __future__ import annotations
 
@@ -8,26 +8,89 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
+
+import msgspec
 
 from revstore.errors import TransportError
 from revstore.interfaces.channel import NotSent
-from revstore.interfaces.peers import Lane, LaneLimits, OutgoingStream
-from revstore.interfaces.plugin_tools import get_logger
+from revstore.interfaces.peers import (
+    Lane,
+    LaneLimits,
+    OutgoingStream,
+    PeerOptions,
+    PeerStats,
+)
+from revstore.interfaces.plugin_tools import NETWORK_BOUNDS_S, Histogram, get_logger
 from revstore_net.addresses import Address
 from revstore_net.errors import ProtocolError, RejectedError
 from revstore_net.link import wake
 from revstore_net.peers.backoff import Backoff
+from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.streams import StreamWriter
-
-if TYPE_CHECKING:
-    from revstore_net.peers.base import Peer
 
 _log = get_logger(__name__)
 
 UNLIMITED = LaneLimits(sys.maxsize, sys.maxsize)
 
 WriterT = TypeVar("WriterT", bound=StreamWriter)
+
+
+class LaneContext(msgspec.Struct, frozen=True):
+    """The settings and callbacks that a peer's lanes need."""
+
+    loop: asyncio.AbstractEventLoop
+    options: PeerOptions
+    dialer: Dialer
+    track: Callable[[Awaitable[None]], asyncio.Future[None]]
+    """Runs work in the background, as a task that closing waits for."""
+    report_unreachable: Callable[[int], None]
+    report_rejected: Callable[[int, str], None]
+
+
+class Peer:
+    """A peer's addresses, lanes and statistics."""
+
+    def __init__(
+        self,
+        context: LaneContext,
+        member: int,
+        addresses: list[Address],
+        make_lane: Callable[[Peer, Lane], BaseLane],
+    ) -> None:
+        self.context = context
+        self.member = member
+        self.addresses = addresses
+        self.lanes = [make_lane(self, kind) for kind in Lane]
+        self.sent_messages = 0
+        self.sent_bytes = 0
+        self.received_messages = 0
+        self.received_bytes = 0
+        self.dropped_messages = 0
+        self.send_failures = 0
+        self.round_trip_s: float | None = None
+        self.round_trips = Histogram(NETWORK_BOUNDS_S)
+
+    def record_round_trip(self, seconds: float) -> None:
+        self.round_trip_s = seconds
+        self.round_trips.observe(seconds)
+
+    def record_failure(self) -> None:
+        self.send_failures += 1
+        self.context.report_unreachable(self.member)
+
+    def stats(self) -> PeerStats:
+        return PeerStats(
+            sent_messages=self.sent_messages,
+            sent_bytes=self.sent_bytes,
+            received_messages=self.received_messages,
+            received_bytes=self.received_bytes,
+            dropped_messages=self.dropped_messages,
+            send_failures=self.send_failures,
+            round_trip_s=self.round_trip_s,
+            round_trips=self.round_trips,
+            connected=self.lanes[Lane.CONTROL].is_open,
+        )
 
 
 class MessageQueue:
@@ -60,8 +123,8 @@ class BaseLane(ABC):
     def __init__(self, peer: Peer, kind: Lane) -> None:
         self.peer = peer
         self.kind = kind
-        self.options = options = peer.owner.options
-        self._loop = peer.owner.loop
+        self.options = options = peer.context.options
+        self._loop = peer.context.loop
         self._limits = options.limits[kind]
         self._queue = MessageQueue()
         self._task: asyncio.Future[None] | None = None
@@ -126,7 +189,7 @@ class LaneConnection(ABC, Generic[WriterT]):
     """The protocol-specific part of a ``PeerLane``: one connection and its streams."""
 
     def __init__(self, lane: PeerLane) -> None:
-        loop = lane.peer.owner.loop
+        loop = lane.peer.context.loop
         self.lane = lane
         self.writers: dict[int, WriterT] = {}
         self.handshake: asyncio.Future[None] = loop.create_future()
@@ -171,7 +234,7 @@ class LaneConnection(ABC, Generic[WriterT]):
             self._disconnected = True
             for writer in tuple(self.writers.values()):
                 writer.fail(f"connection lost: {reason}")
-            self.lane.peer.owner.track(self._close_socket())
+            self.lane.peer.context.track(self._close_socket())
 
 
 Connect = Callable[["PeerLane", Address], Awaitable[LaneConnection[Any]]]
@@ -278,7 +341,7 @@ class PeerLane(BaseLane):
     def _become_connecting(self) -> None:
         self._state = LaneState.CONNECTING
         self._attempt_done = self._loop.create_future()
-        self._task = self.peer.owner.track(self._run())
+        self._task = self.peer.context.track(self._run())
 
     def _become_open(self, connection: LaneConnection[Any]) -> None:
         self._state = LaneState.OPEN
@@ -297,7 +360,7 @@ class PeerLane(BaseLane):
         self._report_failure(error)
         if isinstance(error, RejectedError):
             self._backoff.jump_to_max()
-            self.peer.owner.report_rejected(self.peer.member, str(error))
+            self.peer.context.report_rejected(self.peer.member, str(error))
         self._timer = self._loop.call_later(
             self._backoff.next_delay_s(), self._become_idle
         )

@@ -20,7 +20,7 @@ from typing import Any
 
 from revstore.interfaces.plugin_tools import get_logger, normalize_ip
 from revstore_net.link import CLOSE_S, WRITE_HIGH_WATER, wake
-from revstore_tcp.base import SEND_BYTES_MAX, ByteConnection
+from revstore_tcp.byte_connection import SEND_BYTES_MAX, ByteConnection
 
 _log = get_logger(__name__)
 

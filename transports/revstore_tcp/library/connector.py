@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from revstore_net.addresses import Address, host_port
 from revstore_net.link import CLOSE_S, Connector, LinkT, fail_future, wait_all
-from revstore_tcp.base import Endpoint, FramedTransport
+from revstore_tcp.byte_connection import ByteConnection, Endpoint
 from revstore_tcp.library.adapter import ConnectionAdapter, as_os_error, closing
 
 if TYPE_CHECKING:
@@ -20,8 +20,13 @@ if TYPE_CHECKING:
 class LibraryConnector(Connector):
     """Gives each connection one task, from ``connect`` to ``close``."""
 
-    def __init__(self, transport: FramedTransport) -> None:
-        self._transport = transport
+    def __init__(
+        self,
+        connect: Callable[[Endpoint], Awaitable[ByteConnection]],
+        takes_ssl_context: bool,
+    ) -> None:
+        self._connect_with_library = connect
+        self._takes_ssl_context = takes_ssl_context
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def connect(
@@ -38,7 +43,7 @@ class LibraryConnector(Connector):
 
             tls = EndpointContext.make(context, server_name)
         authority = host_port(address.host, address.port)
-        offered = tls if self._transport.takes_ssl_context else None
+        offered = tls if self._takes_ssl_context else None
         endpoint = Endpoint(host, address.port, authority, offered)
         result: asyncio.Future[LinkT] = asyncio.get_running_loop().create_future()
         task = asyncio.create_task(self._run(endpoint, tls, factory, result))
@@ -61,12 +66,12 @@ class LibraryConnector(Connector):
         result: asyncio.Future[LinkT],
     ) -> None:
         try:
-            connection = await self._transport.connect(endpoint)
+            connection = await self._connect_with_library(endpoint)
             with ExitStack() as after_close:
                 async with closing(connection):
                     extra: dict[str, Any] = {"peername": (endpoint.host, endpoint.port)}
                     if tls is not None:
-                        is_encrypted = self._transport.takes_ssl_context
+                        is_encrypted = self._takes_ssl_context
                         connection, made = await tls.secure(connection, is_encrypted)
                         extra["peercert"] = made.getpeercert()
                     if result.done():  # The caller has given up.

@@ -16,7 +16,7 @@ from weakref import WeakSet
 from revstore.errors import PluginError
 from revstore_net.link import CLOSE_S
 from revstore_net.tls import FileContext, VerifyingSSLObject
-from revstore_tcp.base import SEND_BYTES_MAX, ByteConnection
+from revstore_tcp.byte_connection import SEND_BYTES_MAX, ByteConnection
 from revstore_tcp.library.adapter import receive_bytes
 
 

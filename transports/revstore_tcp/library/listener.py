@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
 from functools import partial
 from ssl import SSL_ERROR_SSL, SSLError
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,7 @@ from revstore.interfaces.plugin_tools import get_logger, open_file_limit
 from revstore_net.addresses import Address, host_port, numeric_host
 from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S, fail_future, wait_all, wake
 from revstore_net.listen import Audience, BaseListener
-from revstore_tcp.base import ByteConnection, Endpoint, FramedTransport, Serve
+from revstore_tcp.byte_connection import ByteConnection, Endpoint, Serve
 from revstore_tcp.library.adapter import (
     ConnectionAdapter,
     as_os_error,
@@ -37,9 +37,18 @@ _log = get_logger(__name__)
 class LibraryListener(BaseListener):
     """Keeps a plugin's listeners open, each in one task, and serves their connections."""
 
-    def __init__(self, transport: FramedTransport, audience: Audience) -> None:
+    def __init__(
+        self,
+        audience: Audience,
+        listen: Callable[[Endpoint, Serve], AbstractAsyncContextManager[int]],
+        takes_ssl_context: bool,
+        class_name: str,
+    ) -> None:
         super().__init__(audience)
-        self._transport = transport
+        self._listen_with_library = listen
+        self._takes_ssl_context = takes_ssl_context
+        self._class_name = class_name
+        """The name of the plugin's class, for the errors about its mistakes."""
         self._factory: Callable[[], asyncio.Protocol] = asyncio.Protocol
         self._poller: Poller | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -96,7 +105,7 @@ class LibraryListener(BaseListener):
             from revstore_tcp.library.encryption import EndpointContext
 
             tls = EndpointContext.make(context)
-            if self._transport.takes_ssl_context:
+            if self._takes_ssl_context:
                 tls.on_failure = partial(self._log_failed_handshake, "unknown")
                 offered = tls
         authority = host_port(address.host, address.port)
@@ -114,9 +123,9 @@ class LibraryListener(BaseListener):
         self, endpoint: Endpoint, serve: Serve, result: asyncio.Future[int]
     ) -> None:
         try:
-            async with self._transport.listen(endpoint, serve) as port:
+            async with self._listen_with_library(endpoint, serve) as port:
                 if reason := _listening_error(endpoint, port):
-                    raise PluginError(f"{type(self._transport).__name__}.{reason}")
+                    raise PluginError(f"{self._class_name}.{reason}")
                 if not result.done():
                     result.set_result(port)
                 await self._is_released.wait()
@@ -175,7 +184,7 @@ class LibraryListener(BaseListener):
         self, connection: ByteConnection, tls: EndpointContext
     ) -> tuple[ByteConnection, object]:
         """Return the encrypted connection and its certificate. Raises: anything."""
-        is_encrypted = self._transport.takes_ssl_context
+        is_encrypted = self._takes_ssl_context
         async with asyncio.timeout(HANDSHAKE_TIMEOUT_S) as deadline:
             self._handshakes.add(deadline)
             try:
