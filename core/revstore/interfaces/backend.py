@@ -79,6 +79,7 @@ from typing import Protocol, TypeVar
 import msgspec
 
 from revstore.common.closing import Closing
+from revstore.errors import UsageError
 
 KEY_BYTES_MAX = 5 << 20
 """The longest key that every backend must accept (B-03)."""
@@ -415,14 +416,16 @@ class Backend(ABC):
         Raises: same as ``stats``.
         """
 
-    @abstractmethod
     def checkpoint(self, path: Path) -> None:
         """Write a copy of the current data that can be opened as a backend.
+
+        Optional, and revstore does not call it: backups are read through a snapshot.
 
         Raises:
             UsageError: ``capabilities.checkpoint`` is False, or ``path`` exists.
             StorageError: the copy failed; nothing is left at ``path``.
         """
+        raise UsageError("this backend does not support checkpoint")
 
     @abstractmethod
     def compact(self) -> Generator[None, None, None]:

@@ -200,9 +200,6 @@ class EngineBackend(Backend):
         used = size if self.__used_bytes is None else self.__used_bytes
         return BackendStats(size_bytes=max(size, used), size_in_use_bytes=used)
 
-    def checkpoint(self, path: Path) -> None:
-        raise UsageError("this backend does not support checkpoint")
-
     def compact(self) -> Generator[None, None, None]:
         def run() -> Generator[None, None, None]:
             yield from self.compact_engine() or ()

@@ -237,9 +237,6 @@ class SqliteBackend(Backend):
         size = sum(file.stat().st_size for file in files)
         return BackendStats(size_bytes=size, size_in_use_bytes=size)
 
-    def checkpoint(self, path: Path) -> None:
-        raise UsageError("checkpoint is not supported")
-
     def compact(self) -> Generator[None, None, None]:
         self._check()
         yield from ()

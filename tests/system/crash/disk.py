@@ -156,9 +156,6 @@ class RecordedBackend(Backend):
     def stats(self) -> BackendStats:
         return self._inner.stats()
 
-    def checkpoint(self, path: Path) -> None:
-        self._inner.checkpoint(path)
-
     def compact(self) -> Generator[None, None, None]:
         return self._inner.compact()
 
