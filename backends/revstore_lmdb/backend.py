@@ -56,6 +56,7 @@ from revstore.interfaces.plugin_tools import (
     native,
 )
 from revstore_lmdb.batch_size import rows_per_batch
+from revstore_lmdb.declarations import CAPABILITIES, LmdbOptions
 from revstore_lmdb.defragment import MapGrewError, Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
@@ -69,12 +70,14 @@ from revstore_lmdb.directory import (
 )
 from revstore_lmdb.environment import (
     MAP_BYTES_MIN,
+    OldFile,
     is_damage,
     is_unexplained,
     open_databases,
     open_environment,
     read_padding,
     storage_error,
+    unmap,
 )
 from revstore_lmdb.free_pages import Passes, merge_free_lists
 from revstore_lmdb.guard import Guard
@@ -82,9 +85,8 @@ from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
 from revstore_lmdb.old_layout import FAILED_SPLIT, REWRITE_FILES
 from revstore_lmdb.page_map import PageMap, map_pages
 from revstore_lmdb.pages import IS_SUPPORTED
-from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
 from revstore_lmdb.snapshot import LmdbSnapshot
-from revstore_lmdb.views import OldFile, Views, unmap
+from revstore_lmdb.views import Views
 from revstore_lmdb.writes import commit, try_append
 
 LOG = get_logger(__name__)
@@ -173,7 +175,8 @@ class LmdbBackend(Backend):
             try:
                 self._is_padded = bool(read_padding(self._env))
                 if self._is_padded:
-                    # An earlier release may have created the format file and no more.
+                    # The format file may name layout 1, if a crash came between
+                    # its creation and that of the data file.
                     update_format(self._directory, self._options.engine)
                 self._spaces = open_databases(self._env, self._names)
                 self._pages = self._map_pages(self._env, self._directory)
@@ -188,21 +191,15 @@ class LmdbBackend(Backend):
             return None
         return map_pages(env, directory / DATA_FILE, self._options.engine)
 
-    def _choose_readahead(self) -> type[LmdbSnapshot]:
-        """Fit the readahead to the file's size; return the class for read views."""
+    def _choose_readahead(self) -> None:
+        """Fit the readahead to the file's size."""
         size = self.guard.size_bytes
         if size < SMALL_FILE_BYTES or self._options.readahead is not None:
-            return LmdbSnapshot
+            return
         with self.views.lock:
-            if (pages := self._pages) is None or self._closed_reason:
-                return LmdbSnapshot
-            if pages.readahead is None:
-                from revstore_lmdb.readahead import Readahead
-
-                path = self._directory / DATA_FILE
-                pages.readahead = Readahead(pages, path, self.views)
-            pages.readahead.choose(size, is_needed=self._whole_reads > 0)
-            return pages.readahead.view_type
+            if self._pages is not None and not self._closed_reason:
+                is_needed = self._whole_reads > 0
+                self._pages.choose_readahead(self.guard.path, size, is_needed)
 
     @contextmanager
     def _reading_whole_file(self) -> Iterator[None]:
@@ -368,7 +365,7 @@ class LmdbBackend(Backend):
             self._poison_reason += f": {UNCONVERTED}"
             return self.guard.find_damage() or StorageError(self._poison_reason)
         if is_damage(exc):
-            return self.read_error(exc)
+            return self._read_error(exc)
         if is_unexplained(exc) and (damage := self.guard.find_damage()):
             return damage
         return StorageError(self._poison_reason)
@@ -442,11 +439,18 @@ class LmdbBackend(Backend):
             self._check_usable()
             self._check_file()
             self.views.make_room(self._options.readers_max)
-            view_type = self._choose_readahead()
+            self._choose_readahead()
             try:
-                view = view_type(self, self._env.begin(), self._spaces, self._pages)
+                view = LmdbSnapshot(
+                    self._env.begin(),
+                    self._spaces,
+                    self._pages,
+                    self.guard,
+                    self._read_error,
+                    self.views.collect,
+                )
             except lmdb.Error as exc:
-                raise self.read_error(exc) from exc
+                raise self._read_error(exc) from exc
             self.views.add(view)
             return view
 
@@ -459,8 +463,7 @@ class LmdbBackend(Backend):
         finally:
             self._write_lock.release()
 
-    def read_error(self, exc: Exception) -> StorageError:
-        """Translate the error of a failed read."""
+    def _read_error(self, exc: Exception) -> StorageError:
         return storage_error(self._directory, "cannot be read", exc)
 
     @contextmanager
@@ -473,7 +476,7 @@ class LmdbBackend(Backend):
                 with self._env.begin() as txn:
                     yield txn
             except lmdb.Error as exc:
-                raise self.read_error(exc) from exc
+                raise self._read_error(exc) from exc
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
@@ -564,7 +567,7 @@ class LmdbBackend(Backend):
             self._switch_to(self._rewrite)
         except (lmdb.Error, OSError) as exc:
             if is_damage(exc) and not self._closed_reason:
-                raise self.read_error(exc) from exc
+                raise self._read_error(exc) from exc
             reason = self._closed_reason or describe_failure(exc, self._directory)
             raise StorageError(
                 f"{self._directory} could not be defragmented ({reason}); it is "

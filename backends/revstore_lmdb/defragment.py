@@ -153,7 +153,7 @@ class Rewrite:
 
     def _prefetched(self, name: bytes, rows: Iterator[Pair]) -> Iterator[Pair]:
         """Pass on all rows of a database; without readahead, request their pages."""
-        if self._pages is not None and (prefetcher := self._pages.prefetcher()):
+        if self._pages is not None and (prefetcher := self._pages.prefetcher):
             return prefetcher.along(read_tree(self._txn, name), rows)
         return rows
 

@@ -4,8 +4,9 @@ LMDB allows access from multiple processes, but a store has a single owner (B-10
 holds a lock on ``LOCK_FILE``.
 
 The format file holds one line of text. It is needed because the two LMDB versions
-cannot read each other's files and would report them as corrupt. Its layout keeps earlier
-releases out, so it is raised before a data file of that layout is put in place.
+cannot read each other's files and would report them as corrupt. Its layout number keeps
+out programs that know only lower ones, so it is raised before a data file of that layout
+is put in place.
 The line ends with ``CREATING`` until the first data file is durable. From then on, a
 missing or empty data file is damage, although LMDB would start a new one (B-34).
 """

@@ -1,20 +1,23 @@
-"""Opens LMDB environments."""
+"""Opens and closes LMDB environments."""
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Sequence
+import shutil
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import BinaryIO, NamedTuple
 
 import lmdb
 
 from revstore.errors import StorageError
-from revstore.interfaces.plugin_tools import damaged, reserve
+from revstore.interfaces.plugin_tools import damaged, free_in_background, reserve
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.padding import database_names, padding_of
-from revstore_lmdb.plugin import LmdbOptions
+from revstore_lmdb.page_map import PageMap
 
 ENGINES = {"0.9": 0, "1.0": 1}
 """Maps LMDB versions to py-lmdb's ``lib_version``."""
@@ -37,6 +40,23 @@ _DAMAGE = (
     lmdb.VersionMismatchError,
 )
 _LIMITS = (lmdb.DbsFullError, lmdb.MapFullError, lmdb.PanicError, lmdb.ReadersFullError)
+
+
+class OldFile(NamedTuple):
+    """A copy from before the map grew, or the data file from before a rewrite."""
+
+    env: lmdb.Environment
+    pages: PageMap | None
+    directory: Path
+    handle: BinaryIO | None = None
+    """Keeps an unlinked file open, so that closing a view need not free its blocks."""
+
+    def close(self) -> None:
+        """Unmap and delete the file."""
+        unmap(self.pages, self.env.close)
+        shutil.rmtree(self.directory, ignore_errors=True)
+        if self.handle is not None:
+            free_in_background(self.handle.close)
 
 
 def read_padding(env: lmdb.Environment) -> bytes:
@@ -97,6 +117,17 @@ def open_environment(
             # overwritten or truncated while it is mapped.
             (directory / ENGINE_LOCK_FILE).unlink(missing_ok=True)
             return env
+
+
+def unmap(pages: PageMap | None, call: Callable[[], None]) -> None:
+    """Make a call that unmaps a file.
+
+    If this thread has suspended a read of its own, that read then fails with an
+    exception instead of touching the memory.
+    """
+    if pages is not None:
+        pages.close()
+    call()
 
 
 def _is_out_of_memory(exc: lmdb.Error) -> bool:

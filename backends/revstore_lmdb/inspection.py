@@ -9,6 +9,7 @@ from pathlib import Path
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.inspection import BackendInspection, Gap
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_lmdb.directory import DATA_FILE, read_format
 from revstore_lmdb.guard import check_commit, check_metas
 from revstore_lmdb.long_keys import (
@@ -26,7 +27,6 @@ from revstore_lmdb.pages import (
     Tree,
     decode_tree,
 )
-from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.verify import page_problems
 
 

@@ -33,18 +33,19 @@ from lmdb import CorruptedError
 
 from revstore.interfaces.backend import Pair
 from revstore_lmdb.padding import PADDING
+from revstore_lmdb.pages import NODE_KEY_BYTES_MAX
 
 if TYPE_CHECKING:
     from lmdb import Cursor, Transaction, _Database
 
     from revstore_lmdb.tree_check import TreeCheck
 
-DIRECT_BYTES_MAX = 510
+MARKER_BYTES = NODE_KEY_BYTES_MAX
+DIRECT_BYTES_MAX = MARKER_BYTES - 1
 """Longest key that is stored directly. Markers are one byte longer."""
 SHORT_BYTES_MAX = DIRECT_BYTES_MAX - len(PADDING)
 """The same limit for a key without its padding."""
 
-MARKER_BYTES = DIRECT_BYTES_MAX + 1
 ID_BYTES = 8
 LAYER_KEY_BYTES_MAX = DIRECT_BYTES_MAX - ID_BYTES
 

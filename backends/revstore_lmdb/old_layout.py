@@ -17,7 +17,7 @@ from revstore_lmdb.long_keys import ID_BYTES, Keyspace
 FAILED_SPLIT = (lmdb.PageFullError, lmdb.CorruptedError)
 """A failed split can overwrite LMDB's own list of nodes, which looks like damage."""
 REWRITE_FILES = "rewrite-*"
-"""Release 0.4.0 leaves such a file after a crash in a page split."""
+"""A store of layout 1 can have such a file, left by a crash in a page split."""
 
 
 def read_whole(txn: lmdb.Transaction[bytes], space: Keyspace) -> Iterator[Pair]:

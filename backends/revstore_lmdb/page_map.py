@@ -25,7 +25,6 @@ from lmdb import CorruptedError
 from revstore.errors import StorageError
 from revstore.interfaces.backend_tools import paced
 from revstore.interfaces.plugin_tools import Kernel
-from revstore_lmdb.long_keys import MARKER_BYTES
 from revstore_lmdb.pages import (
     BIG_VALUE,
     BRANCH,
@@ -40,6 +39,7 @@ from revstore_lmdb.pages import (
     NO_PAGE,
     NODE,
     NODE_BYTES,
+    NODE_KEY_BYTES_MAX,
     NODE_KEY_SIZE_AT,
     NUMBER,
     NUMBER_BYTES,
@@ -104,17 +104,27 @@ class PageMap:
         """The same sizes, for the kernel."""
         self._pages = 0
         """The number of pages when the meta pages were last read."""
-        self.readahead: Readahead | None = None
-        """Set once the backend chooses this map's readahead; closed with the map."""
+        self._readahead: Readahead | None = None
+        self.prefetcher: Prefetcher | None = None
+        """Set while readahead is off by choice. Reads then request their own pages."""
 
     def address(self) -> int:
         """Return the address of the map."""
         return _address_of(self.data)
 
-    def prefetcher(self) -> Prefetcher | None:
-        """Return the file's prefetcher while its readahead is off by choice."""
-        readahead = self.readahead
-        return readahead.prefetcher if readahead and readahead.is_off else None
+    def choose_readahead(self, path: Path, file_bytes: int, is_needed: bool) -> None:
+        """Turn readahead on or off for the mapped file; see ``Readahead.choose``."""
+        if self._readahead is None:
+            from revstore_lmdb.readahead import Readahead
+
+            self._readahead = Readahead(path, self.layout, self._advise)
+        self.prefetcher = self._readahead.choose(file_bytes, is_needed)
+
+    def _advise(self, advice: int) -> None:
+        address = ctypes.c_void_p(self.address())
+        size = ctypes.c_size_t(len(self.data))
+        if ctypes.CDLL(None, use_errno=True).madvise(address, size, advice):
+            raise OSError(ctypes.get_errno(), "madvise failed")
 
     def open_page(self, number: int, kind: int) -> tuple[int, list[int]]:
         """Return a page's origin and pointers, provided that they reach all its nodes."""
@@ -152,7 +162,7 @@ class PageMap:
         if spare + NODE_BYTES > self._page_bytes - self._origin:
             return True
         _, flags, key_bytes = _read_node(self.data, origin + spare)
-        if flags > BIG_VALUE or not 0 < key_bytes <= MARKER_BYTES:
+        if flags > BIG_VALUE or not 0 < key_bytes <= NODE_KEY_BYTES_MAX:
             return True
         ordered = sorted(pointers)
         pointer = ordered[bisect(ordered, spare) - 1]
@@ -193,7 +203,7 @@ class PageMap:
                 or (
                     upper <= spare <= last
                     and spare not in pointers
-                    and 0 < words[spare_node + _KEY_SIZE_WORD] <= MARKER_BYTES
+                    and 0 < words[spare_node + _KEY_SIZE_WORD] <= NODE_KEY_BYTES_MAX
                 )
             ):
                 flags = words[first - _FLAGS_BACK_WORDS]
@@ -309,8 +319,8 @@ class PageMap:
 
     def close(self) -> None:
         """Release the buffer; methods then raise ValueError. Idempotent."""
-        if self.readahead is not None:
-            self.readahead.close()
+        if self._readahead is not None:
+            self._readahead.close()
         self._source = self.data
         self._words.release()
         self.data.release()

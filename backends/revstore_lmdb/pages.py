@@ -52,6 +52,10 @@ NODE = Struct("=IHH")
 """A node's header: ``Node.size``, ``Node.flags`` and the size of the key."""
 NODE_BYTES = NODE.size
 NODE_KEY_SIZE_AT = 6
+NODE_KEY_BYTES_MAX = 511
+"""LMDB rejects longer keys; see ``long_keys``."""
+WHOLE_VALUE = sys.maxsize
+"""A number of overflow pages that covers any value."""
 CHILD_HIGH_SHIFT = 32
 """In a branch, a node's flags are the high bits of its child's page number."""
 BIG_VALUE = 1

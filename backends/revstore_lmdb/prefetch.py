@@ -13,7 +13,6 @@ Invariants:
 from __future__ import annotations
 
 import os
-import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -34,6 +33,7 @@ from revstore_lmdb.pages import (
     NODE,
     NODE_BYTES,
     NUMBER,
+    WHOLE_VALUE,
     WORD_BYTES,
     PageError,
     Tree,
@@ -46,7 +46,6 @@ VALUE_BYTES_MAX = 8 << 20
 """Limits for one call, so that its pages are not evicted before they are used."""
 REQUEST_BYTES_MAX = 128 << 10
 """Linux cuts a request short at the disk's readahead size, by default this one."""
-WHOLE_VALUE = sys.maxsize
 STREAM_PAGES = 512
 """The number of pages that ``along`` requests at a time."""
 

@@ -11,7 +11,10 @@ Invariants:
 4. A scan returns rows only after ``TreeCheck`` has confirmed that it skipped none.
 5. py-lmdb frees a reader slot only with the transaction object, so neither a closed
    view nor a suspended scan refers to it.
-6. Public methods add and remove the ``padding``; private ones take stored keys.
+6. Public methods add and remove the ``padding``; private ones take stored keys, except
+   in the section on reads without readahead.
+7. While the map has a ``prefetcher``, readahead is off, and a read first requests its
+   own pages. That can change while a view is open, so each read tests it, without a call.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, count, islice
+from contextlib import suppress
+from itertools import chain, count, islice, takewhile
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from weakref import proxy
@@ -27,9 +31,11 @@ from weakref import proxy
 import lmdb
 
 from revstore.errors import StorageError, UsageError
-from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.backend import PLACE, Pair, Snapshot
 from revstore.interfaces.plugin_tools import native
 from revstore_lmdb import long_keys
+from revstore_lmdb.environment import OldFile
+from revstore_lmdb.guard import Guard
 from revstore_lmdb.long_keys import (
     DIRECT_BYTES_MAX,
     EMPTY_KEY_ROW,
@@ -46,12 +52,11 @@ from revstore_lmdb.padding import (
     unpad_rows,
 )
 from revstore_lmdb.page_map import WALK, PageMap
+from revstore_lmdb.pages import WHOLE_VALUE, Tree
 from revstore_lmdb.tree_check import TreeCheck, read_tree
 
 if TYPE_CHECKING:
     from revstore_lmdb import walk_kernel
-    from revstore_lmdb.backend import LmdbBackend
-    from revstore_lmdb.views import OldFile
 
 T = TypeVar("T")
 
@@ -60,6 +65,8 @@ BLOCK_GROWTH = 4
 """A scan's first block is small, so that short scans waste little."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Approximate cap on a scan block's size, which matters for large values."""
+LOOKUP_KEYS = 256
+"""The number of keys whose pages ``get_many`` requests at a time."""
 
 _FAILURES = (lmdb.Error, ReferenceError, ValueError)
 """An ended transaction and a closed ``PageMap`` raise the last two."""
@@ -86,14 +93,18 @@ class LmdbSnapshot(Snapshot):
 
     def __init__(
         self,
-        backend: LmdbBackend,
         txn: lmdb.Transaction[bytes],
         spaces: dict[str, Keyspace],
         mapped: PageMap | None,
+        guard: Guard,
+        read_error: Callable[[Exception], StorageError],
+        drop_old_files: Callable[[], None],
     ) -> None:
-        self._backend = backend
-        self.guard = backend.guard
-        self.file_bytes = backend.guard.size_bytes
+        self._read_error = read_error
+        self._drop_old_files = drop_old_files
+        self.guard = guard
+        """After a crash inside LMDB, the handler finds it through this view's frame."""
+        self.file_bytes = guard.size_bytes
         """The file's size when this view was opened."""
         self.may_be_cut_off = False
         self._layered: dict[str, bool] = {}
@@ -126,20 +137,29 @@ class LmdbSnapshot(Snapshot):
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
-        if self.closed_reason or keyspace not in self._rows:
-            self._space(keyspace)
+        if self.closed_reason:
+            raise StorageError(self.closed_reason)
         try:
             with self.lock:
                 space = self._spaces[keyspace]
+                if self._mapped is not None and self._mapped.prefetcher is not None:
+                    self._prefetch_large_value(keyspace, key)
                 if 0 < len(key) <= SHORT_BYTES_MAX:
                     return self.txn.get(space.padding + key, None, space.rows)
                 return long_keys.get(self.txn, space, pad(space.padding, key))
+        except KeyError:
+            self._space(keyspace)  # It raises the error for an undeclared keyspace.
+            raise
         except lmdb.Error as exc:
             self._fail(exc)
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``."""
         padding = self._space(keyspace).padding
+        if self._mapped is not None and self._mapped.prefetcher is not None:
+            if len(keys) > LOOKUP_KEYS:
+                return self._get_in_parts(keyspace, keys)
+            self._prefetch_keys(keyspace, keys)
         if not (keys and all(keys) and max(map(len, keys)) <= SHORT_BYTES_MAX):
             return [self.get(keyspace, key) for key in keys]
         try:
@@ -173,6 +193,12 @@ class LmdbSnapshot(Snapshot):
     ) -> tuple[int, bytes | None]:
         """See ``Snapshot.count_some``; reads no values."""
         padding = self._space(keyspace).padding
+        prefetcher = self._mapped and self._mapped.prefetcher
+        # LMDB knows the size of a whole keyspace. For a part, ``long_keys.count`` reads
+        # past the end, where each page would be a miss.
+        if prefetcher and (lo > b"\0" or hi is not None):
+            keys = self.scan_keys(keyspace, lo, hi, limit)
+            return len(keys), keys[-1] + b"\0" if keys and len(keys) == limit else None
         lo, hi = pad_range(padding, lo, hi)
         if hi is not None and lo >= hi:
             return 0, None
@@ -188,7 +214,14 @@ class LmdbSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
     ) -> list[bytes]:
         """See ``Snapshot.scan_keys``; reads no values."""
-        self._space(keyspace)
+        padding = self._space(keyspace).padding
+        if self._mapped is not None and self._mapped.prefetcher is not None:
+            # LMDB looks at the first page of each large value; the kernel does not.
+            if lo and self._has_large_values(keyspace):
+                found = self._scan_keys_in_leaves(keyspace, lo, hi, limit)
+                if found is not None:
+                    return found
+            self._prefetch(keyspace, *pad_range(padding, lo, hi), limit, value_pages=1)
         try:
             with self.lock:
                 space = self._spaces[keyspace]
@@ -248,13 +281,23 @@ class LmdbSnapshot(Snapshot):
         limit: int,
         use: Callable[[memoryview, list[bytes]], T],
     ) -> T | None:
-        """See ``Snapshot.lend_rows``. Declines near a long key or a doubtful page."""
+        """See ``Snapshot.lend_rows``. Declines near a long key or a doubtful page.
+
+        Without readahead, it also declines a long run that may have large values. A
+        count does not read them and a list does, but only ``use`` knows which this is.
+        The caller then turns to ``scan_keys`` or ``scan``.
+        """
         if self.closed_reason or keyspace not in self._rows:
             self._space(keyspace)
         try:
             with self.lock:
                 if WALK.code is None or (mapped := self._mapped) is None:
                     return None
+                # ``_copy_keys`` reads only leaves, which its caller has requested.
+                if mapped.prefetcher is not None and use is not _copy_keys:
+                    if limit != 1 and self._has_large_values(keyspace):
+                        return None
+                    self._prefetch_runs(keyspace, starts, hi, limit)
                 tree = self._trees.get(keyspace) or self._open_tree(keyspace, mapped)
                 runs = tree.locate(mapped.data, starts, hi, limit)
                 if isinstance(runs, str):
@@ -282,6 +325,8 @@ class LmdbSnapshot(Snapshot):
             with self.lock:
                 if WALK.code is None or (mapped := self._mapped) is None:
                     return None
+                if mapped.prefetcher is not None:
+                    return None  # ``use`` would fault its pages in one by one.
                 trees = [
                     self._trees.get(keyspace) or self._open_tree(keyspace, mapped)
                     for keyspace in keyspaces
@@ -387,7 +432,16 @@ class LmdbSnapshot(Snapshot):
         reverse: bool,
     ) -> list[Pair]:
         """Read a scan's next block, which may run past the end of its range."""
-        return list(islice(rows, wanted))
+        if self._mapped is None or self._mapped.prefetcher is None:
+            return list(islice(rows, wanted))
+        self._prefetch(keyspace, lo, hi, wanted, reverse=reverse)
+        block = islice(rows, wanted)
+        # Stop at the end of the range, since each further page would be a miss.
+        if reverse:
+            return list(takewhile(lambda row: row[0] >= lo, block))
+        if hi is not None:
+            return list(takewhile(lambda row: row[0] < hi, block))
+        return list(block)
 
     def _rows_from(self, keyspace: str, lo: bytes) -> Iterator[Pair]:
         txn, space = self.txn, self._space(keyspace)
@@ -474,7 +528,7 @@ class LmdbSnapshot(Snapshot):
     def close(self) -> None:
         """See ``Snapshot.close``; never waits for a read."""
         if not self.has_ended and self.end("the snapshot is closed") and self.old_file:
-            self._backend.views.collect()
+            self._drop_old_files()
 
     def end(self, reason: str) -> bool:
         """Make later reads raise with this reason, and end the transaction.
@@ -500,8 +554,87 @@ class LmdbSnapshot(Snapshot):
         if self.closed_reason:
             raise StorageError(self.closed_reason) from exc
         if isinstance(exc, lmdb.Error):
-            raise self._backend.read_error(exc) from exc
+            raise self._read_error(exc) from exc
         raise exc
+
+    # -- without readahead (invariant 7) ---------------------------------------------
+
+    def _get_in_parts(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        values = []
+        for start in range(0, len(keys), LOOKUP_KEYS):
+            values += self.get_many(keyspace, keys[start : start + LOOKUP_KEYS])
+        return values
+
+    def _scan_keys_in_leaves(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes] | None:
+        """Return ``scan_keys`` without touching a value, or None if the kernel cannot."""
+        bounds = pad_range(self._space(keyspace).padding, lo, hi)
+        self._prefetch(keyspace, *bounds, limit, value_pages=0)
+        # Only a run of several rows has the order of its leaves checked.
+        keys = self.lend_rows(keyspace, [lo], hi, limit + 1, _copy_keys)
+        if keys is None:
+            return None
+        return [key for key in keys if lo <= key and (hi is None or key < hi)][:limit]
+
+    def _prefetch_large_value(self, keyspace: str, key: bytes) -> None:
+        tree = self._shape(keyspace)
+        # Only a large value has more than one page to request.
+        if tree and tree.overflow_pages > tree.entries:
+            self._prefetch_keys(keyspace, [key])
+
+    def _prefetch_runs(
+        self, keyspace: str, starts: list[bytes], hi: bytes | None, limit: int
+    ) -> None:
+        if limit == 1:
+            self._prefetch_keys(keyspace, starts)
+            return
+        padding = self._space(keyspace).padding
+        for start in starts:
+            self._prefetch(keyspace, *pad_range(padding, start, hi), limit)
+
+    def _prefetch_keys(self, keyspace: str, keys: Sequence[bytes]) -> None:
+        padding = self._space(keyspace).padding
+        with self.lock:
+            prefetcher = self._mapped and self._mapped.prefetcher
+            if prefetcher and (tree := self._shape(keyspace)):
+                prefetcher.fetch_keys(tree, [pad(padding, key) for key in keys])
+
+    def _prefetch(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        rows: int,
+        *,
+        reverse: bool = False,
+        value_pages: int = WHOLE_VALUE,
+    ) -> None:
+        """Request the first rows between two stored keys."""
+        with self.lock:
+            prefetcher = self._mapped and self._mapped.prefetcher
+            if prefetcher and (tree := self._shape(keyspace)):
+                prefetcher.fetch_range(
+                    tree, lo, hi, rows, reverse=reverse, value_pages=value_pages
+                )
+
+    def _has_large_values(self, keyspace: str) -> bool:
+        tree = self._shape(keyspace)
+        return tree is not None and tree.overflow_pages > tree.leaf_pages
+
+    def _shape(self, keyspace: str) -> Tree | None:
+        """Return the record of a keyspace's rows. The read itself reports a failure."""
+        rows = self._rows[keyspace]
+        check = self._checks.get(rows)
+        if check is None:
+            with self.lock, suppress(lmdb.Error):
+                check = self._check(keyspace, rows)
+        return check.tree if check else None
+
+
+def _copy_keys(data: memoryview, runs: list[bytes]) -> list[bytes]:
+    places = PLACE.iter_unpack(runs[0])
+    return [bytes(data[offset : offset + size]) for offset, size, _, _ in places]
 
 
 def _next_size(block: list[Pair], size: int, chunk: int) -> int:

@@ -10,19 +10,14 @@ Invariants:
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from operator import attrgetter
-from pathlib import Path
-from typing import BinaryIO, NamedTuple
 from weakref import WeakSet
 
-import lmdb
-
 from revstore.errors import StorageError
-from revstore.interfaces.plugin_tools import free_in_background, native
-from revstore_lmdb.page_map import PageMap
+from revstore.interfaces.plugin_tools import native
+from revstore_lmdb.environment import OldFile
 from revstore_lmdb.snapshot import LmdbSnapshot
 
 POLL_S = 0.0002
@@ -31,23 +26,6 @@ READ_WAIT_S = 0.25
 DISPLACED = (
     "too many slow reads are open; read faster, or raise the lmdb.readers_max option"
 )
-
-
-class OldFile(NamedTuple):
-    """A copy from before the map grew, or the data file from before a rewrite."""
-
-    env: lmdb.Environment
-    pages: PageMap | None
-    directory: Path
-    handle: BinaryIO | None = None
-    """Keeps an unlinked file open, so that closing a view need not free its blocks."""
-
-    def close(self) -> None:
-        """Unmap and delete the file."""
-        unmap(self.pages, self.env.close)
-        shutil.rmtree(self.directory, ignore_errors=True)
-        if self.handle is not None:
-            free_in_background(self.handle.close)
 
 
 class Views:
@@ -140,14 +118,3 @@ class Views:
         self.lock = native.RLock()
         for view in self._views:
             view.disown(reason)
-
-
-def unmap(pages: PageMap | None, call: Callable[[], None]) -> None:
-    """Make a call that unmaps a file.
-
-    If this thread has suspended a read of its own, that read then fails with an
-    exception instead of touching the memory.
-    """
-    if pages is not None:
-        pages.close()
-    call()

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Generator, Iterator, Sequence
-from pathlib import Path
 
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import (
@@ -23,7 +22,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks
-from revstore_memory.plugin import CAPABILITIES
+from revstore_memory.declarations import CAPABILITIES
 from revstore_memory.table import Table
 
 Tables = dict[str, Table]
@@ -153,10 +152,6 @@ class MemoryBackend(Backend):
         return BackendStats(
             size_bytes=size, size_in_use_bytes=size, engine={"rows": rows}
         )
-
-    def checkpoint(self, path: Path) -> None:
-        self._open_tables()
-        raise UsageError("the memory backend cannot write a checkpoint")
 
     def compact(self) -> Generator[None, None, None]:
         self._open_tables()

@@ -7,11 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from revstore.hookspecs import BackendPlugin, hookimpl
-from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
-
-CAPABILITIES = BackendCapabilities(
-    durability_max=Durability.VOLATILE, persistent=False, verify=True
-)
+from revstore.interfaces.backend import Backend
+from revstore_memory.declarations import CAPABILITIES
 
 
 def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Backend:

@@ -52,6 +52,7 @@ from revstore_rocksdb.batches import Translator
 from revstore_rocksdb.compression import Compression
 from revstore_rocksdb.cursors import Cursors
 from revstore_rocksdb.cutoff import Cutoff
+from revstore_rocksdb.declarations import CAPABILITIES, RocksdbOptions
 from revstore_rocksdb.engine import (
     check_threads,
     engine_options,
@@ -84,7 +85,6 @@ from revstore_rocksdb.layout import (
     read_prefixes,
     scan_prefix,
 )
-from revstore_rocksdb.plugin import CAPABILITIES, RocksdbOptions
 from revstore_rocksdb.snapshot import RocksdbSnapshot
 
 LOCK_FILE = "owner.lock"
@@ -360,11 +360,13 @@ class RocksdbBackend(Backend):
             self._check_usable()
             try:
                 snapshot = RocksdbSnapshot(
-                    self,
+                    self.directory,
                     self._db.snapshot(),
                     Cursors(self._db, self._cleanup.gaps),
                     self._prefixes,
                     self._writes,
+                    get_newest=self._get_newest,
+                    on_close=self._forget_view,
                 )
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
@@ -372,7 +374,7 @@ class RocksdbBackend(Backend):
             self._read_locks.add(snapshot.lock)
             return snapshot
 
-    def get_newest(self, rows: list[Any], writes: int) -> list[bytes | None] | None:
+    def _get_newest(self, rows: list[Any], writes: int) -> list[bytes | None] | None:
         """Multi-get the latest values, provided the write count is still ``writes``.
 
         Returns None if there have been further writes or RocksDB reports an error. The
@@ -393,8 +395,7 @@ class RocksdbBackend(Backend):
         with self._view_lock:
             return list(self._snapshots)
 
-    def release(self, snapshot: RocksdbSnapshot) -> None:
-        """Forget a read view that is being closed."""
+    def _forget_view(self, snapshot: RocksdbSnapshot) -> None:
         with self._view_lock:
             self._snapshots.discard(snapshot)
 

@@ -1,8 +1,8 @@
 """Chooses the last level's compression while ``compression_last`` is auto.
 
 lz4 takes half the CPU time of zstd, but can take twice the space. So zstd is used
-wherever the quota may run short. A store that releases up to 0.5.0, which always used
-zstd, kept within its quota then still fits after a restore or on a new member.
+wherever the quota may run short. A store that fits its quota only with zstd, as an
+inherited one may (``layout``), then still fits after a restore or on a new member.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from contextlib import suppress
 import rocksdict
 from msgspec.structs import replace
 
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import block_bytes, read_property
-from revstore_rocksdb.plugin import RocksdbOptions
 
 LZ4_QUOTA_SHARE_MAX = 0.25
 _NAMES = {"none": "kNoCompression", "lz4": "kLZ4Compression", "zstd": "kZSTD"}

@@ -36,8 +36,8 @@ import rocksdict
 from revstore.errors import LockedError, StorageError
 from revstore.interfaces.plugin_tools import damaged, get_logger, sync_directory
 from revstore_rocksdb import backlog
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.pacing import paced_options
-from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
     "auto": rocksdict.DBCompressionType.lz4,

@@ -21,9 +21,9 @@ from revstore.interfaces.plugin_tools import (
     encode_witness,
     sync_file,
 )
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import open_database, storage_error
 from revstore_rocksdb.layout import is_inherited, read_last_batch, read_prefixes
-from revstore_rocksdb.plugin import RocksdbOptions
 
 UNLISTED = "unlisted"
 """Directory for links to tables that the MANIFEST does not list. They are usually left

@@ -16,10 +16,10 @@ import rocksdict
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.inspection import BackendInspection, Gap
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import engine_options, open_database
 from revstore_rocksdb.guard import check_complete, close_read_only
 from revstore_rocksdb.layout import read_prefixes
-from revstore_rocksdb.plugin import RocksdbOptions
 
 CHUNK_ROWS = 64
 CHUNK_BYTES = 1 << 20

@@ -3,9 +3,9 @@
 Each batch deletes the previous batch's *marker* and puts its own. If RocksDB loses some
 batches but keeps later ones, more than one marker remains.
 
-A store without ``ORIGIN_ROW`` is *inherited*: a release up to 0.5.0 created it, and its
-quota was chosen for the lower sizes that those releases reported. It gets the row once a
-member has accepted that quota.
+A store without ``ORIGIN_ROW`` is *inherited*: its quota was chosen for a size that left
+out overlapping tables, and so was lower. It gets the row once a member has accepted that
+quota.
 """
 
 from __future__ import annotations

@@ -17,7 +17,8 @@ Invariants:
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from revstore.errors import StorageError, UsageError
@@ -29,7 +30,6 @@ from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:
     from revstore_rocksdb import scan_kernel
-    from revstore_rocksdb.backend import RocksdbBackend
 
 SCAN: Kernel[scan_kernel.Code] = Kernel("revstore_rocksdb", "scan")
 MULTI_GET_KEYS_MIN = 4
@@ -40,6 +40,9 @@ COUNT_BYTES_MAX = 1024 * 1024
 """Approximate total value size per call of ``count_some``."""
 SAMPLED_EVERY = 4
 """A count copies only one value in this many, to estimate their size."""
+
+GetNewest = Callable[[list[bytes], int], list[bytes | None] | None]
+"""A multi-get of rows, given a write count; returns None unless that count is current."""
 
 
 class _Scan:
@@ -60,13 +63,17 @@ class RocksdbSnapshot(Snapshot):
 
     def __init__(
         self,
-        backend: RocksdbBackend,
+        directory: Path,
         reader: Any,
         cursors: Cursors,
         prefixes: dict[str, bytes],
         writes: int,
+        get_newest: GetNewest,
+        on_close: Callable[[RocksdbSnapshot], None],
     ) -> None:
-        self._backend = backend
+        self._directory = directory
+        self._get_newest = get_newest
+        self._on_close = on_close
         self._reader = reader
         self._cursors: Any = cursors
         """The ``Cursors``, or None once the view is closed."""
@@ -106,7 +113,7 @@ class RocksdbSnapshot(Snapshot):
         if len(keys) >= MULTI_GET_KEYS_MIN:
             rows = [prefix + key for key in keys]
             with self.lock:
-                values = self._backend.get_newest(rows, self._writes)
+                values = self._get_newest(rows, self._writes)
             if values is not None:
                 return values
         get = self.get
@@ -223,7 +230,7 @@ class RocksdbSnapshot(Snapshot):
             )
         if isinstance(exc, TypeError | KeyError):
             return exc
-        return storage_error(self._backend.directory, "cannot be read", exc)
+        return storage_error(self._directory, "cannot be read", exc)
 
     def allow_cutoff(self) -> None:
         """See ``Snapshot.allow_cutoff``."""
@@ -241,7 +248,7 @@ class RocksdbSnapshot(Snapshot):
     def close(self) -> None:
         """See ``Snapshot.close``."""
         if not self.closed_reason:
-            self._backend.release(self)
+            self._on_close(self)
             self.end("the snapshot is closed")
 
     def end(self, reason: str) -> None:

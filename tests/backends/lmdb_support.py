@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from revstore_lmdb.backend import LmdbBackend
-from revstore_lmdb.plugin import LmdbOptions
+from revstore_lmdb.declarations import LmdbOptions
 
 MIB = 1024 * 1024
 

@@ -9,7 +9,7 @@ from typing import Any
 from unittest import mock
 
 from revstore_rocksdb.backend import RocksdbBackend
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 ROWS = ("rows",)
 

@@ -21,10 +21,10 @@ from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import defragment
 from revstore_lmdb import directory as lmdb_directory
 from revstore_lmdb.backend import LmdbBackend
-from revstore_lmdb.plugin import LmdbOptions
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_rocksdb import compaction
 from revstore_rocksdb.backend import RocksdbBackend
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 NAMES = ("one", "two")
 Content = dict[str, dict[bytes, bytes]]

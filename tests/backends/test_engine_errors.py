@@ -10,8 +10,8 @@ import pytest
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore_conformance.backend.harness import write_pairs
 from revstore_lmdb import backend as backend_module
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import is_damage, is_stall, open_database
-from revstore_rocksdb.plugin import RocksdbOptions
 from tests.backends.lmdb_support import open_lmdb
 from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.faults.damage import overwrite, page_start

@@ -16,11 +16,11 @@ import revstore
 from revstore.errors import StorageError
 from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import defragment
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_lmdb.directory import read_format
 from revstore_lmdb.inspection import LmdbInspection
 from revstore_lmdb.padding import PADDING
 from revstore_lmdb.pages import PageFile
-from revstore_lmdb.plugin import LmdbOptions
 from tests.backends.lmdb_support import open_lmdb
 from tests.support.process import REVSTORE, run_command
 from tests.support.stores import released_data
@@ -97,7 +97,7 @@ def test_first_write_converts(tmp_path):
 
 
 def test_store_that_has_only_its_format_file(tmp_path):
-    """An earlier release must not open the data file that is then created."""
+    """A program that knows only layout 1 must not open the new data file."""
     (tmp_path / "format").write_text("revstore-lmdb layout 1 engine 0.9\n")
     open_lmdb(tmp_path).close()
     assert layouts(tmp_path) == (2, 2)
@@ -182,7 +182,7 @@ def test_defragmentation_converts_between_writes(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 def test_tools_that_read_do_not_convert(tmp_path):
-    """The earlier release can still open the directory, until a member has started."""
+    """The directory keeps layout 1 until a member has started."""
     directory, path = released_store(tmp_path)
     before = (path / "data.mdb").read_bytes()
     run_command(REVSTORE, "check", directory)

@@ -22,8 +22,9 @@ from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents, write_pairs
 from revstore_rocksdb.backend import FORMAT_ROW, RocksdbBackend
 from revstore_rocksdb.batches import POINT_DELETES_MAX
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import open_database
-from revstore_rocksdb.plugin import RocksdbOptions, make_backend
+from revstore_rocksdb.plugin import make_backend
 from tests.backends.rocksdb_support import ROWS, open_rocksdb, spy_on_driver
 from tests.support.repository import REPOSITORY
 

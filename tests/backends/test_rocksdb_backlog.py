@@ -10,8 +10,8 @@ import pytest
 
 from revstore_conformance.backend.harness import write_pairs
 from revstore_rocksdb import backlog
+from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import read_property
-from revstore_rocksdb.plugin import RocksdbOptions
 from tests.backends.rocksdb_support import open_rocksdb
 
 BEHIND = range(backlog.TABLES_BEHIND, backlog.TABLES_MAX - 1)

@@ -10,7 +10,7 @@ from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import read_all
 from revstore_rocksdb import deleted_runs, engine, gaps
 from revstore_rocksdb.backend import RocksdbBackend
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 NAMES = ("before", "rows", "after")
 ROUNDS = 120

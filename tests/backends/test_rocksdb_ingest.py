@@ -14,7 +14,7 @@ from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, Snapshot, WriteBatch
 from revstore_conformance.backend.harness import write_pairs
 from revstore_rocksdb import backend, deleted_runs, ingest
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 NAMES = ("b", "a")
 KEYS = [b"", *(b"%d%b" % (n, tail) for n in range(6) for tail in (b"", b"\0"))]

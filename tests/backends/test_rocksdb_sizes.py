@@ -68,7 +68,7 @@ def test_stores_of_releases_are_recognized_once(archive, tmp_path):
 
 
 def fill_in_overlapping_tables(directory):
-    """Store 3 MB in two tables, of which earlier releases counted one."""
+    """Store 3 MB in two tables, of which an inherited store's measure counts one."""
     random = Random(1)
     for _ in range(2):
         with revstore.open(directory, backend="rocksdb") as store:
@@ -99,7 +99,7 @@ def test_quota_of_a_new_store_counts_all_tables(tmp_path, caplog):
 
 
 def inherit(directory):
-    """Fill a store, and make it one that a release up to 0.5.0 created."""
+    """Fill a store, and make it an inherited one."""
     with patch("revstore_rocksdb.backend.ORIGIN_ROW", b"\0other"):
         fill_in_overlapping_tables(directory)
 

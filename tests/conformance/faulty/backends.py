@@ -21,9 +21,9 @@ from revstore.errors import StorageError, UsageError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import PLACE, Backend, Durability, Pair, WriteBatch
 from revstore_lmdb.backend import LmdbBackend
-from revstore_lmdb.plugin import LmdbOptions
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_rocksdb.backend import RocksdbBackend
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 
 class NeverSyncs(SqliteBackend):

@@ -32,7 +32,7 @@ BACKEND = """
     import msgspec
     from revstore.hookspecs import BackendPlugin, hookimpl
     from revstore.plugin import SECRET, Secret
-    from revstore_memory.plugin import CAPABILITIES
+    from revstore_memory.declarations import CAPABILITIES
 
     class Options(msgspec.Struct, frozen=True):
         dsn: Secret = ""

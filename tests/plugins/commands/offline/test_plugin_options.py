@@ -12,7 +12,8 @@ import revstore
 from revstore.cli.main import main
 from revstore.hookspecs import BackendPlugin
 from revstore.plugin.manager import PluginManager
-from revstore_lmdb.plugin import CAPABILITIES, make_backend
+from revstore_lmdb.declarations import CAPABILITIES
+from revstore_lmdb.plugin import make_backend
 
 pytestmark = pytest.mark.slow
 
