@@ -90,7 +90,8 @@ def tutorial_on_leveldb():
     creation, rest = TUTORIAL.read_text("utf-8").split("## Use your own engine")
     sources = re.findall(r"```python\n(.*?)```", rest, re.DOTALL)
     lines = [script(creation, check_output=False), "pip install -q plyvel"]
-    for name, source in zip(("backend.py", "plugin.py"), sources, strict=True):
+    names = ("backend.py", "declarations.py", "plugin.py")
+    for name, source in zip(names, sources, strict=True):
         lines.append(f"printf %s {shlex.quote(source)} >src/revstore_mykv/{name}")
     lines.append(script(rest, check_output=False))
     return "\n".join(lines)

@@ -34,7 +34,7 @@ def test_new_plugin_works_under_its_own_name(
     name = f"new{EXAMPLES[kind][::-1]}"
     folder = make_repository(kind, name, tmp_path)
     files = [file for file in folder.rglob("*") if file.is_file()]
-    assert len(files) == 9
+    assert len(files) == 10
     for file in files:
         assert f"revstore_{EXAMPLES[kind]}" not in f"{file} {file.read_text()}"
         assert f'"{EXAMPLES[kind]}"' not in file.read_text()
@@ -54,9 +54,8 @@ def test_registering_imports_no_driver(kind, tmp_path, monkeypatch):
     package = f"revstore_{name}."
     plugin = import_module(package + "plugin")
     getattr(plugin, f"revstore_register_{HOOK_KINDS[kind]}")(PluginManager({}).register)
-    assert [name for name in sys.modules if name.startswith(package)] == [
-        plugin.__name__
-    ]
+    loaded = {name for name in sys.modules if name.startswith(package)}
+    assert loaded == {package + "declarations", package + "plugin"}
 
 
 def test_rejects_unusable_names(tmp_path: Path) -> None:
@@ -85,7 +84,7 @@ def test_stray_files_of_an_example_are_not_copied(tmp_path, monkeypatch):
         (example / name).write_bytes(b"\xff")
     monkeypatch.setattr("revstore.cli.new_plugin._find_example", lambda _: example)
     folder = make_repository("backend", "mine", tmp_path)
-    assert sum(path.is_file() for path in folder.rglob("*")) == 9
+    assert sum(path.is_file() for path in folder.rglob("*")) == 10
 
 
 def revstore_urls(folder):

@@ -49,19 +49,21 @@ def test_new_backend_works_and_takes_the_pages_descriptor(create):
     """The page's ``plugin.py`` loads without the driver, and has its option."""
     package = create(BACKENDS, "mykv")
     text = section(BACKENDS, "Register the backend")
-    (code,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    (package / "plugin.py").write_text(code)
+    declarations, registration = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    (package / "declarations.py").write_text(declarations)
+    (package / "plugin.py").write_text(registration)
     shown = run_command(REVSTORE, "plugins", "show", "mykv")
     assert "cache_bytes (int) = 67108864" in shown
 
 
 def test_new_external_log_works(create):
     """The project has the definitions that the page says to rewrite."""
-    registration = (create(EXTERNAL_LOGS, "mylog") / "plugin.py").read_text()
+    package = create(EXTERNAL_LOGS, "mylog")
     steps = section(EXTERNAL_LOGS, "Use your own service").partition("\n### ")[0]
-    names = re.findall(r"^\| `(\w+)` \|", steps, re.MULTILINE)
-    assert names
-    assert all(re.search(rf"(def|class) {name}\(", registration) for name in names)
+    definitions = re.findall(r"^\| `(\w+)` \| `(\S+)` \|", steps, re.MULTILINE)
+    assert definitions
+    for name, file in definitions:
+        assert re.search(rf"(def|class) {name}\(", (package / file).read_text())
 
 
 @pytest.mark.long

@@ -5,17 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-SCHEME = "aiotcp"
-TLS_SCHEME = SCHEME + "s"
-CAPABILITIES = TransportCapabilities(
-    clients=True,
-    peers=True,
-    tls=True,
-    channel_schemes=(SCHEME, TLS_SCHEME),
-    tls_schemes=(TLS_SCHEME,),
-)
+from revstore.interfaces.transport import Transport
+from revstore_aiotcp.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from revstore_aiotcp.plugin import CAPABILITIES
+from revstore_aiotcp.declarations import CAPABILITIES
 from revstore_tcp.base import ByteConnection, Endpoint, FramedTransport, Serve
 
 RECEIVE_BYTES = 256 * 1024

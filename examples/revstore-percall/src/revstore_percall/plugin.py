@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.transport import Transport, TransportCapabilities
-
-SCHEME = "percall"
-CAPABILITIES = TransportCapabilities(
-    clients=True, channel_schemes=(SCHEME,), ignores_keepalive=True
-)
+from revstore.interfaces.transport import Transport
+from revstore_percall.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:

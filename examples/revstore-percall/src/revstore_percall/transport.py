@@ -37,7 +37,7 @@ from revstore.interfaces.transport_tools import (
     services_of,
     unimplemented,
 )
-from revstore_percall.plugin import CAPABILITIES, SCHEME
+from revstore_percall.declarations import CAPABILITIES, SCHEME
 
 OPEN, MESSAGE, END = b"O", b"M", b"E"
 HEADER_BYTES = 5

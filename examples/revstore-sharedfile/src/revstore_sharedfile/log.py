@@ -24,7 +24,7 @@ from revstore.interfaces.shared_log import (
     head_after_claim,
     head_after_create,
 )
-from revstore_sharedfile.plugin import Options
+from revstore_sharedfile.declarations import Options
 
 TIMEOUT_S = 5.0
 SETUP = """

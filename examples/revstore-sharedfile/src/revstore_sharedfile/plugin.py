@@ -7,22 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import msgspec
-
 from revstore.hookspecs import ConsensusPlugin, hookimpl
 from revstore.interfaces.external_log import ExternalLog, ExternalLogDriver
 from revstore.interfaces.shared_log import CAPABILITIES, SharedLogConsensus
-
-
-class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Set these with ``--set sharedfile.NAME=VALUE``."""
-
-    path: str = ""
-    """The database file, which is the same for all members."""
-    store: str = "default"
-    """The store's name. Stores with different names can share a file."""
-    snapshot_bytes: int = 32 << 20
-    """Log growth between snapshots."""
+from revstore_sharedfile.declarations import Options
 
 
 def open_log(options: Options) -> ExternalLog:

@@ -21,7 +21,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, HardState
-from revstore_single.plugin import CAPABILITIES
+from revstore_single.declarations import CAPABILITIES
 
 COMMITTED_MAX = 10_000
 """Maximum number of committed entries in one Ready."""

@@ -7,11 +7,9 @@ from collections.abc import Callable
 from revstore.hookspecs import ConsensusPlugin, NoOptions, hookimpl
 from revstore.interfaces.consensus import (
     Consensus,
-    ConsensusCapabilities,
     ConsensusStart,
 )
-
-CAPABILITIES = ConsensusCapabilities(multi_member=False)
+from revstore_single.declarations import CAPABILITIES
 
 
 def make(start: ConsensusStart, options: NoOptions) -> Consensus:

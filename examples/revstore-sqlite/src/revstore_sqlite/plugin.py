@@ -6,11 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from revstore.hookspecs import BackendPlugin, NoOptions, hookimpl
-from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
-
-CAPABILITIES = BackendCapabilities(
-    durability_max=Durability.SYNC, persistent=True, verify=True, reuses_space=True
-)
+from revstore.interfaces.backend import Backend
+from revstore_sqlite.declarations import CAPABILITIES
 
 
 def open_backend(

@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Iterable
 
 from revstore.interfaces.record_log import RecordLog
-from revstore_sqlitelog.plugin import CAPABILITIES
+from revstore_sqlitelog.declarations import CAPABILITIES
 
 
 class SqliteWal(RecordLog):

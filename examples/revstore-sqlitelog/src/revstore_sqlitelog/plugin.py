@@ -6,9 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from revstore.hookspecs import NoOptions, WalPlugin, hookimpl
-from revstore.interfaces.wal import Wal, WalCapabilities
-
-CAPABILITIES = WalCapabilities(persistent=True)
+from revstore.interfaces.wal import Wal
+from revstore_sqlitelog.declarations import CAPABILITIES
 
 
 def open_log(
