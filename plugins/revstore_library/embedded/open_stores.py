@@ -10,15 +10,12 @@ Invariants:
 from __future__ import annotations
 
 import gc
-from typing import TYPE_CHECKING
 
 from revstore.common import logs, native
 from revstore.common.fork import notice_fork
 from revstore.errors import LockedError
+from revstore_library.embedded.inbox import Inbox
 from revstore_library.embedded.promises import ThreadPromise
-
-if TYPE_CHECKING:
-    from revstore_library.embedded.store_thread import EmbeddedShell
 
 LOG = logs.get(__name__)
 
@@ -26,11 +23,11 @@ EXIT_WAIT_S = 10.0
 """How long to wait for stores to close at exit."""
 
 
-stores: dict[EmbeddedShell, None] = {}
+stores: dict[Inbox, None] = {}
 """Open stores, oldest first."""
 
 
-def wait_until_released(new_store: EmbeddedShell) -> None:
+def wait_until_released(new_store: Inbox) -> None:
     """Wait for any other store in this process that is closing the same directory."""
     older = _find(new_store)
     if older is not None and not older.will_close:
@@ -41,7 +38,7 @@ def wait_until_released(new_store: EmbeddedShell) -> None:
         older = _find(new_store)
 
 
-def add_advice(error: LockedError, new_store: EmbeddedShell) -> LockedError:
+def add_advice(error: LockedError, new_store: Inbox) -> LockedError:
     """Add how to share a store, and where it was opened if we hold the lock."""
     text = f"{error}; to share the store, open it with shared=True everywhere"
     if (older := _find(new_store)) is not None:
@@ -61,7 +58,7 @@ def close_all() -> None:
             LOG.warn("exiting with a store still open", path=store.directory)
 
 
-def _find(new_store: EmbeddedShell) -> EmbeddedShell | None:
+def _find(new_store: Inbox) -> Inbox | None:
     """Return an older store that uses the same directory, if any."""
     for store in list(stores):
         if store is new_store:
@@ -71,7 +68,7 @@ def _find(new_store: EmbeddedShell) -> EmbeddedShell | None:
     return None
 
 
-def _wait(store: EmbeddedShell, deadline: float | None) -> bool:
+def _wait(store: Inbox, deadline: float | None) -> bool:
     promise = ThreadPromise(store)
     store.when_closed(promise)
     if deadline is None:

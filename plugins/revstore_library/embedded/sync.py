@@ -22,6 +22,7 @@ from revstore.proto import rpc_pb2
 from revstore_library.embedded import jobs
 from revstore_library.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
 from revstore_library.embedded.jobs import Job, JobFactory
+from revstore_library.embedded.life_cycle import RUNNING
 from revstore_library.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore_library.embedded.promises import ThreadPromise
 from revstore_library.embedded.range_feed import RangeFeed
@@ -127,7 +128,7 @@ class MemberConnection(Connection):
     def get(self, key: bytes) -> KeyValue | None:
         shell, head = self.shell, self.shell.head
         assert head is not None
-        is_usable = same_process[0] and shell.make_error is None
+        is_usable = same_process[0] and shell.phase is RUNNING
         row = head.get(key) if is_usable else FALLBACK
         if row is FALLBACK:
             row = self.run_job(head.fetch(key))
@@ -139,7 +140,7 @@ class MemberConnection(Connection):
     def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
         if not 0 < len(keys) <= KEYS_AT_ONCE_MAX:
             return None
-        is_usable = same_process[0] and self.shell.make_error is None
+        is_usable = same_process[0] and self.shell.phase is RUNNING
         rows = self.head.get_many(keys) if is_usable else None
         if rows is None:
             rows = self.run_job(self.head.fetch_many(keys))
@@ -156,7 +157,7 @@ class MemberConnection(Connection):
         )
         if (
             same_process[0]
-            and self.shell.make_error is None
+            and self.shell.phase is RUNNING
             and (small_range := self.head.rows(query)) is not None
         ):
             yield decode_pairs(small_range)
@@ -203,12 +204,12 @@ class MemberConnection(Connection):
         raise TypeError("only a store that was opened with shared=True can be pickled")
 
     def __repr__(self) -> str:
-        if self.shell.make_error is not None:
+        if self.shell.phase is not RUNNING:
             return f"{self.shell.directory} closed"
         return f"{self.shell.directory} revision={self.head.revision}"
 
     def __del__(self) -> None:
-        # This only emits the warning; ``EmbeddedShell.set_owner`` handles closing.
+        # This only emits the warning; ``Inbox.set_owner`` handles closing.
         shell: EmbeddedShell | None = self.__dict__.get("shell")
         if shell is not None and shell.is_unclosed:
             warn_unclosed(f"store {shell.directory}", shell.opened_at, self)
@@ -263,7 +264,7 @@ class MemberRenewal(Renewal):
 
     @property
     def loss(self) -> str:
-        if self._shell.make_error is not None:
+        if self._shell.phase is not RUNNING:
             return f"{self._shell.make_error()}"
         return self._feed.loss
 

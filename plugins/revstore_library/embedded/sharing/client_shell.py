@@ -13,13 +13,12 @@ from revstore_library.embedded.open_stores import EXIT_WAIT_S
 from revstore_library.embedded.promises import Promise
 from revstore_library.embedded.sharing.client_files import ClientFile, live_clients
 from revstore_library.embedded.sharing.launch import Launch, launch
-from revstore_library.embedded.sharing.standby import RETRY_S, StandbyShell
+from revstore_library.embedded.sharing.standby import EXIT_POLL_S, RETRY_S, StandbyShell
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 
 RETRY_MAX_S = 4.0
 """The pause after a failed start doubles up to this, since each one loads Python."""
-EXIT_POLL_S = 0.005
 START_S = 3.0
 """A start that has produced no owner by then is taken for suspended or stuck."""
 PROBE_S = 0.2

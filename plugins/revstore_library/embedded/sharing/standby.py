@@ -26,6 +26,7 @@ from revstore.errors import (
 from revstore.interfaces.channel import NotSent
 from revstore.plugin.manager import PluginManager
 from revstore_library.client.shared_files import TRANSPORT, SharedFiles
+from revstore_library.embedded.life_cycle import RUNNING, WITHOUT_THREAD
 from revstore_library.embedded.lock_free_reads import HeadReader
 from revstore_library.embedded.promises import Promise, ThreadPromise
 from revstore_library.embedded.sharing import inherited_sockets, uwsgi_master
@@ -46,6 +47,7 @@ POLL_S = 0.025
 RETRY_S = 0.5
 """The pause after a failed attempt to get an owner, in which others can try."""
 PROBE_TIMEOUT_S = 1.0
+EXIT_POLL_S = 0.005
 
 
 class StandbyShell(EmbeddedShell):
@@ -87,12 +89,15 @@ class StandbyShell(EmbeddedShell):
 
     def leave_until_next_call(self) -> None:
         """Close the store, and let this process join it again as a child would."""
-        if self.will_close or self.make_error is not None:
+        if self.will_close or self.phase is not RUNNING:
             return
         self.close_soon()
         promise = ThreadPromise(self)
         self.when_closed(promise)
         promise.wait()
+        # The thread changes the phase once more after it has woken its waiters.
+        while self.phase not in WITHOUT_THREAD:
+            native.sleep(EXIT_POLL_S)
         self.closing = False
         self.owned_head = None
         super().after_fork_in_child()
@@ -216,7 +221,7 @@ class StandbyShell(EmbeddedShell):
         super()._shut_down()
 
     def _leave(self) -> None:
-        assert self.make_error is not None
+        assert self.phase is not RUNNING
         self.attachment.close(self.make_error)
         self.local_copy.close()
         self._registration.close()

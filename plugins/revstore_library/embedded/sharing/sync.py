@@ -23,6 +23,7 @@ from revstore_library.client.lease import LeaseRenewal
 from revstore_library.client.process_thread import UNPICKLED_MAX
 from revstore_library.client.watch import StreamFeed
 from revstore_library.embedded.jobs import JobFactory
+from revstore_library.embedded.life_cycle import RUNNING
 from revstore_library.embedded.promises import ThreadPromise
 from revstore_library.embedded.sharing.local_copy import UNKNOWN
 from revstore_library.embedded.sharing.methods import REVISIONS, SYNC
@@ -116,7 +117,7 @@ class SharedConnection(MemberConnection):
 
     def get(self, key: bytes) -> KeyValue | None:
         shell = self.shell
-        if same_process[0] and shell.make_error is None:
+        if same_process[0] and shell.phase is RUNNING:
             if shell.owned_head is not None:
                 return MemberConnection.get(self, key)
             if (pair := shell.local_copy.get(key)) is not UNKNOWN:
@@ -280,7 +281,7 @@ class AttachedRenewal(Renewal):
 
     @property
     def loss(self) -> str:
-        if self._shell.make_error is not None:
+        if self._shell.phase is not RUNNING:
             return f"{self._shell.make_error()}"
         return self._inner.loss if hasattr(self, "_inner") else ""
 

@@ -11,14 +11,11 @@ import ctypes
 import os
 import sys
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from revstore.common import logs, native
 from revstore.common.fork import make_immortal, runs_hooks
-
-if TYPE_CHECKING:
-    from revstore_library.embedded.sharing.standby import StandbyShell
 
 LOG = logs.get(__name__)
 
@@ -26,10 +23,16 @@ THREADS_WAIT_S = 1.0
 """Limits the wait for the stores' threads, since clients have such threads too."""
 POLL_S = 0.01
 
-_shells: WeakSet[StandbyShell] = WeakSet()
+
+class Leavable(Protocol):
+    def leave_until_next_call(self) -> None:
+        """End the store's threads, and release its locks and sockets."""
 
 
-def leave_before_forks(shell: StandbyShell) -> None:
+_shells: WeakSet[Leavable] = WeakSet()
+
+
+def leave_before_forks(shell: Leavable) -> None:
     """Register a shell, if this process has yet to fork uWSGI's workers."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id"):

@@ -34,9 +34,7 @@ def test_store_avoids_the_wait_that_can_hang(tmp_path, monkeypatch):
             self.succeeded = True
             return item
 
-    monkeypatch.setattr(
-        "revstore_library.embedded.store_thread.SimpleQueue", RecordingQueue
-    )
+    monkeypatch.setattr("revstore_library.embedded.inbox.SimpleQueue", RecordingQueue)
     with revstore.open(tmp_path, backend="memory") as store:
         for number in range(20):
             store.put(str(number), "")
