@@ -21,12 +21,8 @@ from revstore_member.state.mvcc.checks import hashing, scrub
 from revstore_member.state.mvcc.checks.checked_view import CheckedView
 from revstore_member.state.mvcc.checks.checksums import seal
 from revstore_member.state.mvcc.history.compaction import obsolete_keys
-from revstore_member.state.mvcc.history.log_pages import (
-    JOINED,
-    NO_PREVIOUS,
-    LogReader,
-    Selection,
-)
+from revstore_member.state.mvcc.history.log_pages import JOINED, LogReader, page_events
+from revstore_member.state.mvcc.history.page_values import NO_PREVIOUS, Selection
 from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
 from revstore_member.state.mvcc.rows import changes
 from revstore_member.state.mvcc.rows.meta_row import read_ledger
@@ -68,7 +64,7 @@ def read_pages(selection, position, upto, rows, bytes_max, view):
     reader, pages = LogReader(selection), []
     while position[0] <= upto and len(pages) < 2000:
         page, position = reader.read(view, position, upto, rows, bytes_max)
-        pages.append((page, page.events(), position))
+        pages.append((page, page_events(page), position))
     return pages
 
 

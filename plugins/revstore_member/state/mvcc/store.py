@@ -29,11 +29,8 @@ from revstore_member.state.mvcc.checked import checked
 from revstore_member.state.mvcc.checks.hashing import HashResult, hash_kv
 from revstore_member.state.mvcc.history.changes_reader import Offloading, read_events
 from revstore_member.state.mvcc.history.compaction import Compactor
-from revstore_member.state.mvcc.history.log_pages import (
-    NO_PREVIOUS,
-    JoinHints,
-    Selection,
-)
+from revstore_member.state.mvcc.history.log_pages import JoinHints
+from revstore_member.state.mvcc.history.page_values import NO_PREVIOUS, Selection
 from revstore_member.state.mvcc.history.skips import Skips
 from revstore_member.state.mvcc.options import StoreOptions
 from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges

@@ -2,7 +2,6 @@ from typing import type_check_only
 
 from revstore.interfaces.backend import Pair
 from revstore_member.state.mvcc.bulk.batches import Column, RowBatch
-from revstore_member.state.mvcc.bulk.log_loader import Derived
 
 def examine(
     rows: RowBatch, floor: bytes, seed: int, mask: int
@@ -11,7 +10,7 @@ def stored_pairs(rows: RowBatch, prefix: bytes, suffixes: bytes) -> list[Pair]: 
 def sort_keys(rows: RowBatch, last_row_key: bytes) -> Column | str: ...
 def derive(
     rows: RowBatch, live_row: bytes | None, following: bytes
-) -> Derived | str: ...
+) -> tuple[dict[str, RowBatch], bytes | None] | str: ...
 
 @type_check_only
 class Code:

@@ -24,7 +24,6 @@ from array import array
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import NamedTuple
 
 import google_crc32c
 import msgspec
@@ -42,13 +41,16 @@ from revstore_member.state.mvcc.bulk.batches import (
 from revstore_member.state.mvcc.checks.checked_view import CheckedView, checked_view
 from revstore_member.state.mvcc.checks.scan_hash import ScanHash, start_scan_hash
 from revstore_member.state.mvcc.history.changes_reader import unflushed_events
-from revstore_member.state.mvcc.history.log_pages import PAGES, LogPage, LogReader
+from revstore_member.state.mvcc.history.log_pages import PAGES, LogReader
+from revstore_member.state.mvcc.history.page_values import (
+    HashRule,
+    LogPage,
+    RunningHash,
+)
 from revstore_member.state.mvcc.rows.changes import Position
 from revstore_member.state.mvcc.rows.records import decode_key
 from revstore_member.state.mvcc.tables import ROW_KEYSPACES, split_log_key
 from revstore_member.state.mvcc.writes.layers import Layers
-
-_BUCKET = b"key"
 
 OpenView = Callable[[], AbstractContextManager[CheckedView]]
 
@@ -57,20 +59,6 @@ class HashResult(msgspec.Struct, frozen=True):
     hash: int
     compact_revision: int
     hash_revision: int
-
-
-class HashRule(NamedTuple):
-    """Changes up to ``compact_revision`` count only if their row is live at ``bound``."""
-
-    compact_revision: int
-    bound: int
-    unflushed: dict[bytes, int]
-    """By key, the revision of its first change that a page may not know of."""
-
-
-class RunningHash(NamedTuple):
-    crc: int = google_crc32c.extend(0, _BUCKET)
-    has_live_row: bool = False
 
 
 def hash_kv(

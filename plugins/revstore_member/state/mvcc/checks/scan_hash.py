@@ -22,6 +22,7 @@ from revstore_member.state.mvcc.bulk.batches import (
     read_batch,
 )
 from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.history.page_values import HashRule
 from revstore_member.state.mvcc.rows.changes import ChangeReader, Position
 from revstore_member.state.mvcc.rows.meta_row import read_state
 from revstore_member.state.mvcc.tables import (
@@ -33,7 +34,6 @@ from revstore_member.state.mvcc.tables import (
 
 if TYPE_CHECKING:
     from revstore_member.state.mvcc.checks import sums_kernel
-    from revstore_member.state.mvcc.checks.hashing import HashRule
 
 SUMS: LazyKernel[sums_kernel.Code] = LazyKernel(
     "revstore_member.state.mvcc.checks", "sums"

@@ -1,7 +1,7 @@
 from typing import Self, type_check_only
 
 from revstore_member.state.mvcc.bulk.batches import RowBatch
-from revstore_member.state.mvcc.checks.hashing import HashRule
+from revstore_member.state.mvcc.history.page_values import HashRule
 from revstore_member.state.mvcc.rows.changes import Position
 
 class RowSums:

@@ -33,13 +33,13 @@ from revstore_member.state.mvcc.checks.checked_view import CheckedView, damaged
 from revstore_member.state.mvcc.checks.findings import Finding
 from revstore_member.state.mvcc.history.history import next_change
 from revstore_member.state.mvcc.history.log_pages import (
-    EVERYTHING,
     JoinHints,
     LogReader,
-    Selection,
     add_superseded,
     decode_event,
+    page_events,
 )
+from revstore_member.state.mvcc.history.page_values import EVERYTHING, Selection
 from revstore_member.state.mvcc.rows.changes import Position, decode_change
 from revstore_member.state.mvcc.rows.meta_row import read_state
 from revstore_member.state.mvcc.rows.system import system_changes
@@ -183,7 +183,7 @@ class _EventRead:
         page, self.position = self._reader.read(
             view, self.position, min(self.upto, base), rows, _STEP_BYTES
         )
-        self._add(page.events())
+        self._add(page_events(page))
         # Keys that change on every page are cheaper to read than to search for.
         if self._few_keys and not page.rows:
             self._skip(view, base, self._few_keys)

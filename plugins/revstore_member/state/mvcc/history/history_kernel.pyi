@@ -2,7 +2,7 @@ from collections.abc import Callable, Sequence
 from typing import Self, TypeAlias, type_check_only
 
 from revstore_member.state.mvcc.bulk.batches import RowBatch
-from revstore_member.state.mvcc.history.log_pages import PageLimits, Selection
+from revstore_member.state.mvcc.history.page_values import PageLimits, Selection
 
 _ColumnFields: TypeAlias = tuple[bytes, bytes]
 _Joined: TypeAlias = tuple[

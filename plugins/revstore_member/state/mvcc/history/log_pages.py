@@ -10,10 +10,10 @@ Invariants:
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from itertools import starmap
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -32,7 +32,13 @@ from revstore_member.state.mvcc.history.history import (
     find_written_rows,
     next_indexed,
 )
-from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
+from revstore_member.state.mvcc.history.page_values import (
+    EVERYTHING,
+    Logged,
+    LogPage,
+    PageLimits,
+    Selection,
+)
 from revstore_member.state.mvcc.rows.changes import (
     Change,
     ChangeReader,
@@ -61,72 +67,20 @@ PAGES: LazyKernel[pages_kernel.Code] = LazyKernel(
 )
 JOINED = (CURRENT, REPLACED, VERSIONS)
 
-NO_PREVIOUS = (1 << 63) - 1
-
 _FIRST_GROUP_ROWS = 4
 _GROUP_GROWTH = 8
 _GROUP_ROWS_MAX = 256
 
-Logged = tuple[Event, int]
-"""A change, and the revision that replaced its row; 0 if none is known."""
 
+def page_events(page: LogPage) -> list[Event]:
+    """Return an event for each change.
 
-class Selection(NamedTuple):
-    """The part of the history that a reader needs."""
-
-    keys: KeyRanges = ALL_KEYS
-    previous_after: int = NO_PREVIOUS
-    """Changes after this revision come with the row that they replaced. It must not be
-    below the compact revision."""
-
-
-EVERYTHING = Selection()
-
-
-class PageLimits(NamedTuple):
-    """The changes of one page: from ``start`` on, before ``stop``, up to a size."""
-
-    start: Position
-    stop: Position
-    rows: int
-    bytes_max: int
-
-
-class LogPage(msgspec.Struct, frozen=True, gc=False):
-    """Consecutive changes; may be empty."""
-
-    rows: RowBatch
-    previous: Column
-    """The row that each change replaced; empty if there is none or it is not wanted."""
-    ends: bytes
-    """Native 64-bit integers: the revision that replaced each put's row, or 0."""
-
-    @classmethod
-    def of(cls, logged: Sequence[Logged]) -> LogPage:
-        keys = [log_key(e.revision, e.sub, e.deleted) for e, _ in logged]
-        rows = [event.kv for event, _ in logged]
-        return cls(
-            RowBatch(Column.of(keys), Column.of(rows)),
-            Column.of([event.prev or b"" for event, _ in logged]),
-            array("Q", [end for _, end in logged]).tobytes(),
-        )
-
-    @property
-    def size_bytes(self) -> int:
-        return len(self.rows.values.data) + len(self.previous.data)
-
-    def events(self) -> list[Event]:
-        """Return an event for each change.
-
-        Kernel: ``pages_kernel.events`` (tests/system/kernels/compare_history.py).
-        """
-        if PAGES.code is not None:
-            return PAGES.code.events(self)
-        pairs = zip(self.rows.pairs(), self.previous.items(), strict=True)
-        return [decode_event(*pair, previous or None) for pair, previous in pairs]
-
-    def logged(self) -> list[Logged]:
-        return list(zip(self.events(), array("Q", self.ends), strict=True))
+    Kernel: ``pages_kernel.events`` (tests/system/kernels/compare_history.py).
+    """
+    if PAGES.code is not None:
+        return PAGES.code.events(page)
+    pairs = zip(page.rows.pairs(), page.previous.items(), strict=True)
+    return [decode_event(*pair, previous or None) for pair, previous in pairs]
 
 
 def decode_event(row_key: bytes, row: bytes, previous: bytes | None = None) -> Event:
@@ -179,7 +133,8 @@ class LogReader:
         page, stop = self._join(view, changes, PageLimits(start, stop, rows, bytes_max))
         self._fitting_rows = fitting_rows(len(page.rows), page.size_bytes, bytes_max)
         if superseded := self._superseded(view, start, stop):
-            page = LogPage.of(add_superseded(page.logged(), superseded, start))
+            logged = list(zip(page_events(page), array("Q", page.ends), strict=True))
+            page = LogPage.of(add_superseded(logged, superseded, start))
         return page, stop
 
     def _join(

@@ -2,8 +2,11 @@ from typing import type_check_only
 
 from revstore.types import Event
 from revstore_member.state.mvcc.bulk.batches import RowBatch
-from revstore_member.state.mvcc.checks.hashing import HashRule, RunningHash
-from revstore_member.state.mvcc.history.log_pages import LogPage
+from revstore_member.state.mvcc.history.page_values import (
+    HashRule,
+    LogPage,
+    RunningHash,
+)
 
 def events(page: LogPage) -> list[Event]: ...
 def hash_page(

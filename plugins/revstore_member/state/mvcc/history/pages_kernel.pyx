@@ -19,7 +19,7 @@ from revstore.types import Event
 
 
 def events(page):
-    """Python: ``log_pages.LogPage.events``."""
+    """Python: ``log_pages.page_events``."""
     cdef Items keys = items_of(page.rows.keys)
     cdef Items rows = items_of(page.rows.values)
     cdef Items previous = items_of(page.previous)

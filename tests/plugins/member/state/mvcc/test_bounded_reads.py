@@ -9,7 +9,7 @@ import pytest
 
 from revstore_member.state.auth.lease_keys import find_lease_key_outside
 from revstore_member.state.auth.permissions import RangeSet
-from revstore_member.state.mvcc.history.log_pages import LogReader
+from revstore_member.state.mvcc.history.log_pages import LogReader, page_events
 from revstore_member.state.mvcc.rows import changes
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.writes import layers
@@ -51,7 +51,7 @@ def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
             page, position = reader.read(store.layers.snapshot, position, 99, rows)
         assert sum(call.args[-1] for call in spy.mock_calls) <= 4 * rows + 5
         assert len(page.rows) <= rows
-        actual += [(e.revision, e.sub, e.key, e.deleted) for e in page.events()]
+        actual += [(e.revision, e.sub, e.key, e.deleted) for e in page_events(page)]
     assert actual == expected
 
 
@@ -65,7 +65,7 @@ def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
     assert position == (2, 101)
     compact(store)
     page, _ = reader.read(store.layers.snapshot, position, 2, 101)
-    assert [event.key for event in page.events()] == KEYS[101:110]
+    assert [event.key for event in page_events(page)] == KEYS[101:110]
 
 
 @pytest.mark.parametrize("seed", range(10))
