@@ -47,7 +47,7 @@ def apply_revoke(
     if not store.lease_exists(lease_id):
         raise errors.LEASE_NOT_FOUND.fresh()
     txn = store.begin()
-    yield from txn.delete_lease_keys(lease_id)
+    yield from txn.delete_lease_keys(lease_id, store.read_lease_keys)
     revision = txn.commit() if txn.changed else 0
     store.system_delete(LEASE, lease_key_prefix(lease_id))
     lessor.revoked(lease_id)

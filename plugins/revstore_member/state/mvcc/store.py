@@ -27,6 +27,7 @@ from revstore.types import Event
 from revstore_member.state.mvcc.bulk.batches import BATCH_ROWS
 from revstore_member.state.mvcc.checked import checked
 from revstore_member.state.mvcc.checks.hashing import HashResult, hash_kv
+from revstore_member.state.mvcc.head import Head
 from revstore_member.state.mvcc.history.changes_reader import Offloading, read_events
 from revstore_member.state.mvcc.history.compaction import Compactor
 from revstore_member.state.mvcc.history.log_pages import JoinHints
@@ -51,13 +52,9 @@ from revstore_member.state.mvcc.rows.recoveries_row import (
     decode_recoveries,
     encode_recoveries,
 )
-from revstore_member.state.mvcc.rows.system import (
-    lease_key_pages,
-    system_get,
-    system_scan,
-)
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.suspended import SuspendedSnapshot
-from revstore_member.state.mvcc.tables import CLUSTER, CURRENT, LEASE, lease_key_prefix
+from revstore_member.state.mvcc.tables import CLUSTER, CURRENT
 from revstore_member.state.mvcc.writes.flush import FlushJob
 from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
 from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, Layers
@@ -68,7 +65,7 @@ from revstore_member.state.mvcc.writes.write import WriteTxn
 T = TypeVar("T")
 
 
-class Store:
+class Store(Head):
     """An open store; see the invariants above."""
 
     def __init__(self, backend: Backend, options: StoreOptions | None = None) -> None:
@@ -88,6 +85,7 @@ class Store:
         self.uses_range_tombstones = options.range_tombstones
         self.pace = Pace()
         self._load()
+        self.system = SystemTables(self.layers)
 
     def _load(self) -> None:
         """Load the state from the backend."""
@@ -104,7 +102,6 @@ class Store:
             snapshot.close()
             raise
         self.revision = state.revision
-        """The current revision."""
         self.recoveries = recoveries
         """The record of restores and forcings. Other threads may read it."""
         self.skips = Skips.of(recoveries)
@@ -116,18 +113,15 @@ class Store:
         """Applied index of the newest flush that would survive a power failure."""
         self._suspended = False
         self.half_applied = False
-        """True if a transaction is partially applied. Until it is complete, reads use
-        the revision before it, and nothing is flushed. Set by ``run_step``."""
-        self._layers = Layers(snapshot, state.revision, self.pace)
+        self.layers = Layers(snapshot, state.revision, self.pace)
         self._job: FlushJob | None = None
         self._dirty_since: float | None = None
         self._drained = 0
         self._undrained: list[Event] = []
         self.superseded = False
-        """True if an undrained revision changes the same key more than once."""
         self._failure: BaseException | None = None
         self._compactor = Compactor(
-            self._layers,
+            self.layers,
             backend.snapshot,
             state,
             options.compaction_batch_limit,
@@ -146,10 +140,11 @@ class Store:
         Raises:
             StorageError: the backend failed.
         """
-        layers = self._layers
+        layers = self.layers
         old = layers.snapshot
-        layers.snapshot = SuspendedSnapshot(layers)
-        self._layers = Layers(layers.snapshot, layers.base)
+        layers.snapshot = SuspendedSnapshot(self.system)
+        self.layers = Layers(layers.snapshot, layers.base)
+        self.system.move_to(self.layers)
         # Reads in progress now reach the suspended view, and fail.
         layers.active = Overlay()
         layers.flushing = None
@@ -167,15 +162,10 @@ class Store:
             FormatError: the data was written by a newer version.
             StorageError: the backend failed.
         """
-        old = self._layers.snapshot
+        old = self.layers.snapshot
         self._load()
+        self.system.move_to(self.layers)
         old.close()
-
-    @property
-    def layers(self) -> Layers:
-        """The layers, for readers on other threads. A change always reaches the layer
-        below before it leaves the one above."""
-        return self._layers
 
     @property
     def compact_revision(self) -> int:
@@ -186,7 +176,7 @@ class Store:
         """Advance the applied index, which is flushed with the entry's effects."""
         self.applied_index = index
         self.applied_term = term
-        self._layers.active.dirty = True
+        self.layers.active.dirty = True
 
     # ----- reads
 
@@ -199,7 +189,7 @@ class Store:
         """
         is_current = revision <= 0 and not self.half_applied
         resolved = None if is_current else self._resolve_revision(revision)
-        return self._layers.get(key, resolved)
+        return self.layers.get(key, resolved)
 
     def range(self, query: RangeQuery) -> RangeResult:
         """Read a range at one revision, in a single call.
@@ -234,7 +224,7 @@ class Store:
             limit = query.limit
             first_rows = PAGE_ROWS if query.keys_only else FIRST_ROWS
             page_limit = limit if 0 < limit < first_rows else first_rows
-            rows, resume = self._layers.page(
+            rows, resume = self.layers.page(
                 *span, resolved, page_limit, query.keys_only
             )
             emit(rows)
@@ -277,7 +267,7 @@ class Store:
         pinned = self._resolve_revision(revision) or self.revision
         # If the state is replaced later, reads through these layers fail.
         return View(
-            self._layers,
+            self.layers,
             lambda: self._resolve_revision(pinned, readable=True),
             page_rows,
             pinned,
@@ -330,11 +320,11 @@ class Store:
 
     def begin(self) -> WriteTxn:
         """Start a transaction. Commit or abort it before starting another."""
-        return WriteTxn(self, self._layers, self.revision + 1)
+        return WriteTxn(self, self.revision + 1, self._compactor.compact_revision)
 
     def jump_to(self, revision: int) -> None:
         """Advance to a later revision, and change no key. Raises: StorageError."""
-        txn = WriteTxn(self, self._layers, revision)
+        txn = WriteTxn(self, revision, self.compact_revision)
         txn.put_placeholder()
         txn.commit()
 
@@ -353,11 +343,11 @@ class Store:
         Raises:
             StorageError: the backend failed.
         """
-        events = self._layers.active.events
+        events = self.layers.active.events
         start = len(events)
         while start and events[start - 1].revision > self.revision:
             start -= 1
-        WriteTxn(self, self._layers, self.revision + 1, start).abort()
+        WriteTxn(self, self.revision + 1, self.compact_revision, start).abort()
         self.half_applied = False
 
     # ----- history
@@ -365,12 +355,12 @@ class Store:
     @property
     def expanding(self) -> bool:
         """True if there are range tombstones; flushes and watchers wait for them."""
-        return bool(self._layers.tombstones)
+        return bool(self.layers.tombstones)
 
     def expand_step(self) -> None:
         """Run one step of tombstone expansion, if possible. Raises: StorageError."""
         if self.expanding and not self.half_applied:
-            self._layers.expand_tombstone()
+            self.layers.expand_tombstone()
 
     def _expand_all(self) -> None:
         while self.expanding and not self.half_applied:
@@ -379,7 +369,7 @@ class Store:
     @property
     def history_revision(self) -> int:
         """The latest revision up to which the event history is complete."""
-        tombstones = self._layers.tombstones
+        tombstones = self.layers.tombstones
         return tombstones[0].revision - 1 if tombstones else self.revision
 
     def events(
@@ -413,13 +403,13 @@ class Store:
             raise errors.COMPACTED.fresh()
         limits = self.history_revision, limit_revisions, limit_bytes
         selection = Selection(keys, self.compact_revision if previous else NO_PREVIOUS)
-        layers = self._layers
+        layers = self.layers
         steps = read_events(layers, first_revision, *limits, selection, jobs, hints)
         return self._pinned(first_revision - 1, steps)
 
     def drain_events(self) -> list[Event]:
         """Return the changes since the last call, up to ``history_revision``."""
-        layers = self._layers
+        layers = self.layers
         events = layers.active.events
         end = len(events)
         if self.half_applied or layers.tombstones:
@@ -454,7 +444,7 @@ class Store:
             return finished(self._compactor.hashes[revision])
         upto = self._resolve_revision(revision) or self.revision
         open_view = self.backend.snapshot
-        steps = hash_kv(self._layers, open_view, self.compact_revision, upto, rows=rows)
+        steps = hash_kv(self.layers, open_view, self.compact_revision, upto, rows=rows)
         return self._pinned(self.compact_revision, steps)
 
     def compaction_hashes(self) -> list[HashResult]:
@@ -481,7 +471,7 @@ class Store:
         if revision > self.revision:
             raise errors.FUTURE_REV.fresh()
         self._compactor.schedule(revision)
-        self._layers.active.dirty = True
+        self.layers.active.dirty = True
 
     @property
     def removed_revision(self) -> int:
@@ -514,7 +504,7 @@ class Store:
     @property
     def can_flush(self) -> bool:
         """True if the overlay fully reflects every applied entry."""
-        return not self.half_applied and not self._layers.tombstones
+        return not self.half_applied and not self.layers.tombstones
 
     def _size_next_flush(self) -> None:
         events = self._options.flush_events or self.backend.batch_rows(CURRENT)
@@ -522,7 +512,7 @@ class Store:
 
     def needs_flush(self, now: float, interval_share: float = 1.0) -> bool:
         """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
-        overlay = self._layers.active
+        overlay = self.layers.active
         if not overlay.dirty or not self.can_flush:
             return False
         if self._dirty_since is None:
@@ -536,7 +526,7 @@ class Store:
 
     def overloaded(self) -> bool:
         """Return whether writes should wait, because too much data is unflushed."""
-        return self.flush_limits.is_exceeded(self._layers)
+        return self.flush_limits.is_exceeded(self.layers)
 
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
@@ -553,7 +543,7 @@ class Store:
                 "an earlier flush failed, so the store rejects writes until it is "
                 f"reopened; the cause was: {self._failure}"
             ) from self._failure
-        layers = self._layers
+        layers = self.layers
         overlay = layers.active
         if self._job is not None or not overlay.dirty or not self.can_flush:
             return None
@@ -585,7 +575,7 @@ class Store:
             self._failure = job.error
             raise job.error
         self._job = None
-        layers = self._layers
+        layers = self.layers
         old = layers.snapshot
         layers.end_flush(self.backend.snapshot(), job.state.revision)
         old.close()
@@ -600,7 +590,7 @@ class Store:
             StorageError: the backend failed.
         """
         if self._job is None and not self._suspended:
-            layers = self._layers
+            layers = self.layers
             old = layers.snapshot
             layers.snapshot = self.backend.snapshot()
             old.close()
@@ -631,26 +621,18 @@ class Store:
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         """Look up a key in a system keyspace. Raises: StorageError."""
-        return system_get(self._layers, keyspace, key)
+        return self.system.get(keyspace, key)
 
     def system_scan(
         self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
     ) -> list[Pair]:
-        """Return the pairs with lo <= key < hi in key order. Raises: StorageError."""
-        return system_scan(self._layers, keyspace, lo, hi)
+        return self.system.scan(keyspace, lo, hi)
 
     def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
-        """Set a key. It is visible immediately and flushed with the current entry."""
-        overlay = self._layers.active
-        overlay.system.setdefault(keyspace, {})[key] = value
-        overlay.size += len(key) + len(value)
-        overlay.dirty = True
+        self.system.put(keyspace, key, value)
 
     def system_delete(self, keyspace: str, key: bytes) -> None:
-        """Delete a key, with the same guarantees as ``system_put``."""
-        overlay = self._layers.active
-        overlay.system.setdefault(keyspace, {})[key] = None
-        overlay.dirty = True
+        self.system.delete(keyspace, key)
 
     def set_recoveries(self, recoveries: Recoveries) -> None:
         """Replace the record, with the same guarantees as ``system_put``."""
@@ -671,7 +653,7 @@ class Store:
         view = self.view() if self.expanding else None
         count = 0
         with self.pin(self.revision):
-            for keys in lease_key_pages(self._layers, self.backend, lease):
+            for keys in self.system.lease_key_pages(self.backend, lease):
                 emit(list(filter(view.get, keys)) if view else keys)
                 count += len(keys)
                 if count >= PAGE_ROWS or not keys:
@@ -679,13 +661,13 @@ class Store:
 
     def lease_exists(self, lease: int) -> bool:
         """Return whether a lease exists. Raises: StorageError."""
-        return self.system_get(LEASE, lease_key_prefix(lease)) is not None
+        return self.system.lease_exists(lease)
 
     # ----- sizes and closing
 
     def unflushed_bytes(self) -> int:
         """Estimate backend growth once everything has been flushed."""
-        layers = self._layers
+        layers = self.layers
         flushing = layers.flushing
         return layers.active.size + (0 if flushing is None else flushing.size)
 
@@ -704,5 +686,5 @@ class Store:
         if not self._closed:
             self._closed = True
             self._compactor.close()
-            self._layers.tombstones.clear()
-            self._layers.snapshot.close()
+            self.layers.tombstones.clear()
+            self.layers.snapshot.close()

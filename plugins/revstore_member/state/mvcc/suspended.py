@@ -14,9 +14,8 @@ from collections.abc import Iterator, Sequence
 
 from revstore import errors
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore_member.state.mvcc.rows.system import system_scan
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.tables import ALARM, AUTH, CLUSTER
-from revstore_member.state.mvcc.writes.layers import Layers
 
 CACHED_KEYSPACES = (CLUSTER, ALARM, AUTH)
 
@@ -24,10 +23,8 @@ CACHED_KEYSPACES = (CLUSTER, ALARM, AUTH)
 class SuspendedSnapshot(Snapshot):
     """An in-memory copy of ``CACHED_KEYSPACES``."""
 
-    def __init__(self, layers: Layers) -> None:
-        self._rows = {
-            name: system_scan(layers, name, b"", None) for name in CACHED_KEYSPACES
-        }
+    def __init__(self, system: SystemTables) -> None:
+        self._rows = {name: system.scan(name) for name in CACHED_KEYSPACES}
         self._values = {name: dict(rows) for name, rows in self._rows.items()}
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:

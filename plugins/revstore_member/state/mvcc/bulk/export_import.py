@@ -14,7 +14,7 @@ from revstore_member.state.mvcc.bulk.batches import RowBatch
 from revstore_member.state.mvcc.checks.checked_view import checked_view
 from revstore_member.state.mvcc.history.changes_reader import log_batches
 from revstore_member.state.mvcc.rows.meta_row import read_state
-from revstore_member.state.mvcc.rows.system import system_get, system_scan
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.tables import (
     LEASE_KEY,
     lease_key_bounds,
@@ -35,7 +35,7 @@ class StoreView:
         """
         self._snapshot = snapshot = checked_view(snapshot)
         self.state = read_state(snapshot)
-        self._layers = Layers(snapshot, self.state.revision)
+        self.system = SystemTables(Layers(snapshot, self.state.revision))
 
     @property
     def applied_index(self) -> int:
@@ -47,15 +47,15 @@ class StoreView:
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Store.system_get``."""
-        return system_get(self._layers, keyspace, key)
+        return self.system.get(keyspace, key)
 
     def system_scan(
         self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
     ) -> list[Pair]:
         """See ``Store.system_scan``."""
-        return system_scan(self._layers, keyspace, lo, hi)
+        return self.system.scan(keyspace, lo, hi)
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """See ``Store.lease_keys``."""
+        """Return the keys that are attached to a lease, sorted."""
         pairs = self.system_scan(LEASE_KEY, *lease_key_bounds(lease))
         return [key[8:] for key, _ in pairs]

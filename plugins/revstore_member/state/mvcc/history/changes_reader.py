@@ -42,7 +42,7 @@ from revstore_member.state.mvcc.history.log_pages import (
 from revstore_member.state.mvcc.history.page_values import EVERYTHING, Selection
 from revstore_member.state.mvcc.rows.changes import Position, decode_change
 from revstore_member.state.mvcc.rows.meta_row import read_state
-from revstore_member.state.mvcc.rows.system import system_changes
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.tables import (
     CHANGES,
     SUPERSEDED,
@@ -241,7 +241,7 @@ def unflushed_events(
         stop = _position_of(events[rows])
         del events[rows:]
     bounds = log_key(start[0], 0, False), log_key(*stop, False)
-    stored = system_changes(layers, SUPERSEDED, *bounds)
+    stored = SystemTables(layers).unflushed(SUPERSEDED, *bounds)
     if superseded := [decode_event(key, row) for key, row in stored.items() if row]:
         merged = add_superseded([(event, 0) for event in events], superseded, start)
         events = [event for event, _ in merged]

@@ -32,7 +32,7 @@ from revstore_member.state.mvcc.checks.hashing import HashResult, OpenView, hash
 from revstore_member.state.mvcc.history.log_pages import PAGES
 from revstore_member.state.mvcc.rows.changes import decode_change
 from revstore_member.state.mvcc.rows.meta_row import StoreState
-from revstore_member.state.mvcc.rows.system import system_scan
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.tables import (
     CHANGES,
     REPLACED,
@@ -197,7 +197,7 @@ class Compactor:
         # These go first. A superseded put that outlived its key's deletion would bring
         # the key back in a backup.
         end = log_key(goal + 1, 0, False)
-        if superseded := system_scan(self._layers, SUPERSEDED, b"", end):
+        if superseded := SystemTables(self._layers).scan(SUPERSEDED, b"", end):
             rows = self._layers.active.system.setdefault(SUPERSEDED, {})
             rows.update(dict.fromkeys(key for key, _ in superseded))
 

@@ -16,7 +16,7 @@ With kernels, a small write gets here only if ``apply_kernel`` does not apply it
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from revstore import errors
 from revstore.common.steps import Steps
@@ -24,6 +24,7 @@ from revstore.errors import CorruptionError
 from revstore.proto.tags import KV_CREATE, KV_MOD, KV_VERSION
 from revstore.proto.varint import varint
 from revstore.types import Event
+from revstore_member.state.mvcc.head import Head
 from revstore_member.state.mvcc.history.history import BLOCK_ROWS
 from revstore_member.state.mvcc.reads.query import Bounds, bounds
 from revstore_member.state.mvcc.reads.ranges import RowCallback
@@ -52,11 +53,8 @@ from revstore_member.state.mvcc.tables import (
     lease_key_prefix,
     log_key,
 )
-from revstore_member.state.mvcc.writes.layers import MISSING, PAGE_ROWS, Layers
+from revstore_member.state.mvcc.writes.layers import MISSING, PAGE_ROWS
 from revstore_member.state.mvcc.writes.tombstones import Pages, RangeTombstone
-
-if TYPE_CHECKING:
-    from revstore_member.state.mvcc.store import Store
 
 INDEX_MASK = INDEX_EVERY - 1
 _NO_REVISION = varint(0)
@@ -74,13 +72,14 @@ class WriteTxn:
     """A transaction from ``Store.begin``, finished by ``commit`` or ``abort``."""
 
     __slots__ = (
+        "_compact_revision",
         "_frozen_events",
         "_has_deletes",
+        "_head",
         "_last_pause",
         "_layers",
         "_lease_keys",
         "_start",
-        "_store",
         "_sub_base",
         "_superseded",
         "changed",
@@ -89,11 +88,12 @@ class WriteTxn:
     )
 
     def __init__(
-        self, store: Store, layers: Layers, revision: int, start: int | None = None
+        self, head: Head, revision: int, compact_revision: int, start: int | None = None
     ) -> None:
         """``start`` is the position of the transaction's first event, if it has any."""
-        self._store = store
-        self._layers = layers
+        self._head = head
+        self._layers = layers = head.layers
+        self._compact_revision = compact_revision
         self.revision = revision
         """Main revision of the transaction if it changes anything."""
         self.changed = False
@@ -124,7 +124,7 @@ class WriteTxn:
     def has_lease(self, lease: int) -> bool:
         """Return whether a lease exists. Raises: StorageError."""
         known = self._layers.active.leases
-        if lease not in known and self._store.lease_exists(lease):
+        if lease not in known and self._head.system.lease_exists(lease):
             known.add(lease)
         return lease in known
 
@@ -151,8 +151,7 @@ class WriteTxn:
 
         A skipped revision passes, as in etcd, so it must be refused before it is logged.
         """
-        store = self._store
-        check_revision(revision, store.revision, store.compact_revision)
+        check_revision(revision, self._head.revision, self._compact_revision)
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Put a key; return its previous row.
@@ -338,14 +337,19 @@ class WriteTxn:
             self._hide(span, 0, pages(lo))
         return view
 
-    def delete_lease_keys(self, lease: int) -> Steps[None]:
-        """Delete a revoked lease's keys. This must be the transaction's only change."""
+    def delete_lease_keys(
+        self, lease: int, read_keys: Callable[[int, RowCallback], Steps[None]]
+    ) -> Steps[None]:
+        """Delete a revoked lease's keys. This must be the transaction's only change.
+
+        ``read_keys`` is ``Store.read_lease_keys``, which protects them from compaction.
+        """
         layers = self._layers
         before = self.revision - 1
         pace = layers.pace
         layers.active.leases.discard(lease)
         keys: list[bytes] = []
-        read_steps = self._store.read_lease_keys(lease, keys.extend)
+        read_steps = read_keys(lease, keys.extend)
 
         def pages() -> Pages:
             for _ in read_steps:
@@ -375,7 +379,7 @@ class WriteTxn:
 
     def _can_use_tombstone(self) -> bool:
         has_room = self._layers.active.tombstones_added < _TOMBSTONES_MAX
-        return has_room and self._store.uses_range_tombstones
+        return has_room and self._head.uses_range_tombstones
 
     def _hide(self, span: Bounds, lease: int, pages: Pages) -> None:
         tombstone = RangeTombstone(
@@ -421,17 +425,17 @@ class WriteTxn:
 
         Kernel: ``apply_kernel.Writes.commit`` (tests/system/kernels/compare_writes.py).
         """
-        store = self._store
+        head = self._head
         if self.changed:
-            store.revision = self.revision
+            head.revision = self.revision
             overlay = self._layers.active
             overlay.dirty = True
             if self._lease_keys:
                 overlay.system.setdefault(LEASE_KEY, {}).update(self._lease_keys)
             if self._superseded:
                 overlay.system.setdefault(SUPERSEDED, {}).update(self._superseded)
-                store.superseded = True
-        return store.revision
+                head.superseded = True
+        return head.revision
 
     def abort(self) -> None:
         """Roll back all changes made since ``begin``.
@@ -446,6 +450,6 @@ class WriteTxn:
         while layers.tombstones and layers.tombstones[-1].revision == self.revision:
             layers.tombstones.pop()
         for event in undone:
-            overlay.records[event.key] = layers.get(event.key, self._store.revision)
+            overlay.records[event.key] = layers.get(event.key, self._head.revision)
         self.changed = False
         self._lease_keys = {}

@@ -19,7 +19,7 @@ from revstore_member.state.apply.cluster import NO_CHANGE, decode_conf_change
 from revstore_member.state.apply.requests import PARSERS, parse_txn
 from revstore_member.state.apply.wire import TXN_DEPTH_MAX
 from revstore_member.state.mvcc.rows.records import FIELDS
-from revstore_member.state.mvcc.store import Store
+from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.plans import plan_txn
 from revstore_member.state.requests import Tag
 from tests.plugins.member.state.apply.member import open_member
@@ -142,7 +142,7 @@ def test_failing_disk_stops_the_member(
 ) -> None:
     """A storage error is not caused by the entry, so the member stops."""
     fail = Mock(side_effect=StorageError("disk failure"))
-    monkeypatch.setattr(Store, "lease_exists", fail)
+    monkeypatch.setattr(SystemTables, "lease_exists", fail)
     response = shell.put(b"b", lease=7)
     shell.settle()
     assert "disk failure" in str(response[0])
