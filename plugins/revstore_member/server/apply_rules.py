@@ -1,7 +1,8 @@
 """Switches a store from the legacy rules to etcd's; see ``apply.rules``.
 
-A new store starts under the legacy rules too. The last member to start makes the switch
-before it serves, and the leader makes it if that member is removed instead.
+In a new store, the first member to start makes the switch before it serves. In a store
+with data, the switch depends on what the other members run. The last member to start
+then makes it, or the leader if that member is removed instead.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ def choose_rules(programs: Collection[Program]) -> Announcement.Rules:
     """Return the rules for a cluster whose other members run these programs."""
     if Program.ETCD in programs:
         return Announcement.ETCD
+    # A silent member may be etcd, whose order of permissions must stay. A refused one
+    # may know only the legacy rules, and entries can reach it before it is found out.
     if Program.UNKNOWN in programs or Program.TOO_OLD in programs:
         return Announcement.UNCHANGED
     return Announcement.ETCD_SORTED
@@ -40,6 +43,8 @@ class RulesMonitor:
         replica = self._replica
         if not replica.auth.is_legacy:
             return Announcement.UNCHANGED
+        if is_new(replica.store, replica.auth):
+            return Announcement.ETCD  # There are no permissions to sort.
         others = [m for m in replica.cluster.members() if replica.member_id != m.ID]
         return choose_rules(await asyncio.gather(*map(self._ask, others)))
 
@@ -58,12 +63,9 @@ class RulesMonitor:
         return replica.is_leader and not replica.stopped and not replica.installing
 
     async def _ask(self, member: Member) -> Program:
-        replica, releases = self._replica, self._releases
+        releases = self._releases
         program = Program.UNKNOWN if releases is None else await releases.ask(member.ID)
         if program is not Program.UNKNOWN:
             return program
-        # An external log lists a member as soon as it registers, before it can answer.
-        if replica.has_external_log and is_new(replica.store, replica.auth):
-            return Program.RECENT
         # A member that has never started holds nothing back.
         return program if member.member_attributes.client_urls else Program.RECENT

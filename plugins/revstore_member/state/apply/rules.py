@@ -1,11 +1,11 @@
 """Switches between etcd's rules for applying entries and the legacy rules.
 
-Releases up to 0.4 apply a few entries differently from etcd (docs/design/apply-rules.md).
-Their logs and archives must replay as they were acknowledged, on every member alike. So
-the rules in force are replicated state: ``AuthState.is_legacy``.
+The legacy rules apply a few entries differently from etcd (docs/design/apply-rules.md).
+Logs and archives that were written under them must replay as they were acknowledged, on
+every member alike. So the rules in force are replicated state: ``AuthState.is_legacy``.
 
 Only an *announcement*, the entry in which a member publishes its attributes, changes
-them. etcd and all releases accept that entry, and skip our extra field in it.
+them. etcd accepts that entry, and skips our extra field in it.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ def is_from_etcd(entry: bytes) -> bool:
     """Return whether etcd has written an announcement, or an entry about users or roles.
 
     etcd writes an entry's fields in the order of their numbers, which puts the header
-    before these requests. Every release of revstore writes the header last.
+    before these requests. revstore always writes the header last.
     """
     return entry.startswith(tags.ENTRY_HEADER)
 
 
 def mark_author(announcement: Announcement, entry: bytes) -> None:
-    """Tell etcd's announcements from a legacy release's, since neither has our field."""
+    """Tell etcd's announcements from a legacy member's, since neither has our field."""
     if is_from_etcd(entry):
         announcement.rules = Announcement.ETCD_IF_NEW
 

@@ -44,7 +44,8 @@ class AuthState:
         self.store = store
         self.revision, self.enabled = FIRST_REVISION, False
         self.is_legacy = True
-        """True while entries are applied as in release 0.4; see ``apply.rules``."""
+        """True while entries follow the legacy rules; see ``apply.rules``. An empty store
+        starts with them, because it may be about to replay a log that follows them."""
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self._permissions: dict[str, UserPermissions] = {}
