@@ -329,7 +329,7 @@ class AuthAdmin(_AdminService):
 
 
 def _check_new_password(password: str) -> None:
-    # etcd and older releases accept it, and then let everyone in as that user.
+    # etcd accepts it, and then lets everyone in as that user.
     if not password:
         raise UsageError(
             "the password is empty; choose one, or for a user who logs in with a "

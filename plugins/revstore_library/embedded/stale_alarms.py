@@ -1,7 +1,7 @@
 """Clears the NOSPACE alarms that an embedded store finds when it is opened.
 
 It raises none itself, and its program has no call to clear one. They come from an
-earlier release, from a server that used the directory, or from a restored backup.
+old store, from a server that used the directory, or from a restored backup.
 """
 
 from __future__ import annotations

@@ -5,12 +5,13 @@ the *canonical* encoding, which is what a serializer writes for the known fields
 disagree on padded tags, oversized varints and unknown fields. Therefore:
 
 1. A member proposes only canonical requests (``encode``).
-2. Any other encoding in the log is from etcd or an earlier release. This module reads it
-   if it is a transaction, or if no native parser accepts it. It gives what etcd's parser
-   gives, and also accepts the oversized varints that those releases could propose.
-3. Those releases parsed a transaction that the native parser rejects one level at a time.
-   Then the last occurrence of a nested transaction replaces the earlier ones, instead of
-   being merged with them. etcd never logs a second occurrence.
+2. Any other encoding in the log is from etcd, or is a *verbatim* request: one that an
+   old log holds as its client sent it. This module reads such an encoding if it is a
+   transaction, or if no native parser accepts it. It gives what etcd's parser gives, and
+   also accepts the oversized varints that a verbatim request can have.
+3. A verbatim transaction that the native parser rejects is read one level at a time, as
+   when it was acknowledged. Then the last occurrence of a nested transaction replaces the
+   earlier ones, instead of being merged with them. etcd never logs a second occurrence.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Converts the data of earlier releases before a store opens (docs/design/migrations.md).
+"""Converts data in older formats before a store opens (docs/design/migrations.md).
 
 Invariants:
 
@@ -32,8 +32,8 @@ STEPS = (
 GROWTH_MAX = 1.01
 """A backend that the steps have grown by more than this factor is defragmented."""
 COUNTED_SHARE_MIN = 0.4
-"""The least share of a RocksDB store that releases up to 0.5.0 counted for long. After
-a restart, their figure can be near 0 until the next merge."""
+"""The least share of a RocksDB store that the engine's own estimate counts for long.
+After a restart, the estimate can be near 0 until the next merge."""
 
 OnBatch = Callable[[], None]
 """Called between two batches. It may raise an exception to stop the work."""
@@ -81,8 +81,10 @@ def migrate(engine: Backend, on_batch: OnBatch = go_on) -> None:
 def size_that_outgrew(engine: Backend, quota_bytes: int) -> int:
     """Return the backend's size if only the upgrade puts it over the quota, else 0.
 
-    Releases up to 0.5.0 counted too little of a RocksDB store. Until ``prepare_writes``,
-    such a store tells how much. Raises: StorageError.
+    An old RocksDB store was held to its quota by the engine's estimate of live data,
+    which is too low. Until ``prepare_writes``, such a store reports that estimate.
+
+    Raises: StorageError.
     """
     stats = engine.stats()
     size = stats.size_in_use_bytes
@@ -92,8 +94,9 @@ def size_that_outgrew(engine: Backend, quota_bytes: int) -> int:
 
 
 def mark_manifest(manifest: dict[str, Any]) -> dict[str, Any]:
-    """The last step: return a manifest that keeps releases up to 0.4.0 out.
+    """The last step: return a manifest in the current directory format.
 
+    That keeps out a program that knows only format 1, and so only the legacy rules.
     It converts no rows, so the directory writes it once nothing can refuse the start.
     """
     if int(manifest["format"]) >= DIRECTORY_FORMAT:

@@ -1,4 +1,4 @@
-"""Fills a new backend with rows that an earlier release may have stored.
+"""Fills a new backend with rows that may be in an older format.
 
 They come from a snapshot in a data directory, or from a directory that a tool must not
 change. A copy gets its checksums as it is written, so only format 1 needs a conversion.

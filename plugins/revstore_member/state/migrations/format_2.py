@@ -4,7 +4,7 @@ Invariants:
 
 1. Rows are converted in key order. Each batch carries the META row, whose ledger names
    the first old key of each keyspace, so an interrupted conversion resumes there.
-2. Releases 0.3 to 0.6.0 converted during their flushes, and kept the same record.
+2. A store may arrive with rows in both formats. Its ledger then has the same record.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ class Queue(Generic[V, W]):
         self._store = plain_store(self, store)
         self._converter = store._converter
         self._keys = QueueKeys(to_key(name))
-        # Earlier releases stored jobs under the name's text, such as "b'jobs'".
+        # An old store may hold jobs under the name's text, such as "b'jobs'".
         printed = QueueKeys(format(name).encode())
         self._former = None if printed.prefix == self._keys.prefix else printed
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
