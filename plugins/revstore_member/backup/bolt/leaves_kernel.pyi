@@ -1,12 +1,13 @@
-from typing import type_check_only
+from typing import TypeAlias, type_check_only
 
-from revstore_member.backup.bolt.pages import Slice
-from revstore_member.backup.bolt.reader import Leaf
 from revstore_member.state.mvcc.bulk.batches import RowBatch
 
-def encode(number: int, slices: list[Slice], flags: int) -> bytes: ...
-def join(slices: list[Slice]) -> bytes: ...
-def decode(leaves: list[Leaf], flags: int, floor: bytes) -> RowBatch | str: ...
+_Slice: TypeAlias = tuple[RowBatch, int, int]
+_Leaf: TypeAlias = tuple[int, bytes]
+
+def encode(number: int, slices: list[_Slice], flags: int) -> bytes: ...
+def join(slices: list[_Slice]) -> bytes: ...
+def decode(leaves: list[_Leaf], flags: int, floor: bytes) -> RowBatch | str: ...
 
 @type_check_only
 class Code:

@@ -1,10 +1,22 @@
 from collections.abc import Sequence
-from typing import TypeAlias, type_check_only
+from typing import Protocol, TypeAlias, type_check_only
 
 from revstore.interfaces.backend import Pair
-from revstore_member.state.mvcc.bulk.batches import Column, RowBatch
 
 _ColumnFields: TypeAlias = tuple[bytes, bytes]
+
+# ``batches`` builds its classes on this kernel, which reads only these fields of them.
+class _Column(Protocol):
+    @property
+    def offsets(self) -> bytes: ...
+    @property
+    def data(self) -> bytes: ...
+
+class _RowBatch(Protocol):
+    @property
+    def keys(self) -> _Column: ...
+    @property
+    def values(self) -> _Column: ...
 
 def split(
     pairs: list[Pair], seed: int, lo: bytes, hi: bytes | None
@@ -45,12 +57,12 @@ def read_batch(
     trees: list[object],
 ) -> tuple[_ColumnFields, _ColumnFields] | str: ...
 def find_checksums(
-    column: Column, seeds: list[int], data: memoryview, trees: list[object]
+    column: _Column, seeds: list[int], data: memoryview, trees: list[object]
 ) -> bytes | str: ...
 def pack(items: Sequence[bytes]) -> _ColumnFields: ...
 def total_size(items: Sequence[bytes]) -> int: ...
-def sum_checksums(batch: RowBatch, seed: int, mask: int) -> int: ...
-def extend_crc(batch: RowBatch, crc: int) -> int: ...
+def sum_checksums(batch: _RowBatch, seed: int, mask: int) -> int: ...
+def extend_crc(batch: _RowBatch, crc: int) -> int: ...
 
 @type_check_only
 class Code:
