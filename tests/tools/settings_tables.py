@@ -7,7 +7,7 @@ from itertools import groupby
 
 from revstore.plugin.listeners import listener_plugins
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.formats import Format
 
 _TYPES = {Format.RETENTION: "duration, hours or revisions"}
@@ -34,7 +34,7 @@ def settings_tables() -> Iterator[str]:
 
 
 def _settings() -> Iterator[str]:
-    for group, items in groupby(SETTINGS.items(), key=lambda item: item[1].group):
+    for group, items in groupby(all_settings().items(), key=lambda item: item[1].group):
         yield _heading(group, "flag", "type", "default", "meaning")
         for name, setting in items:
             kind = _TYPES.get(setting.syntax, setting.syntax)

@@ -20,8 +20,8 @@ from revstore.redaction import REDACTED, redact, redact_all
 from revstore_commands.serve.server_log import log_problems, server_log
 from revstore_member.server import features
 from revstore_member.server.config import unsupported
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.command import RAW_ARGUMENTS, ServerFlagsCommand
-from revstore_member.server.config.flags import SECRETS, SETTINGS
 from revstore_member.server.config.formats import Format, format_value
 from revstore_member.server.config.load import ConfigProblems, LoadedConfig, load_config
 from revstore_member.server.config.parser import parse_flags
@@ -136,7 +136,7 @@ def _serve_help() -> Iterator[str]:
         return textwrap.indent(textwrap.fill(text, 88 - indent), " " * indent)
 
     yield _SERVE_HELP
-    for group, items in groupby(SETTINGS.items(), key=lambda item: item[1].group):
+    for group, items in groupby(all_settings().items(), key=lambda item: item[1].group):
         yield f"\n{group}:"
         for name, setting in items:
             text = setting.default_text()
@@ -196,11 +196,11 @@ def _effective_values(
     loaded: LoadedConfig, manager: PluginManager
 ) -> Iterator[tuple[str, Any, str]]:
     """Yield (name, value, formatted value) for each setting and plugin option."""
-    for name, setting in SETTINGS.items():
+    for name, setting in all_settings().items():
         value, fmt = loaded.config.get(name), setting.syntax
         if fmt is Format.RETENTION and loaded.config.auto_compaction_mode == "periodic":
             fmt = Format.DURATION
-        if value and name in SECRETS:
+        if value and setting.is_secret:
             value = REDACTED
         yield name, value, format_value(fmt, value)
     for name, value in loaded.listener_flags.items():

@@ -16,10 +16,9 @@ from revstore_member.server.hookspecs import (
 )
 
 if TYPE_CHECKING:
-    from revstore.interfaces.transport import ServiceTable
+    from revstore.interfaces.transport import ServeOptions, ServiceTable
     from revstore_member.api.http import HttpFunction, HttpRoutes
     from revstore_member.replica.replica import Replica
-    from revstore_member.server.client_sockets import Listener
 
 PREFIXES = ("/v3/", "/v3beta/")
 UPLOAD_PATHS = frozenset(
@@ -38,16 +37,20 @@ def add_settings() -> FeatureSettings:
 
 @hookimpl
 def add_routes(
-    routes: HttpRoutes, phase: Phase, listener: Listener, setup: Setup
+    routes: HttpRoutes,
+    phase: Phase,
+    setup: Setup,
+    options: ServeOptions,
+    serves_api: bool,
 ) -> None:
-    if not listener.serves_http_api:
+    if not serves_api:
         return
     if not isinstance(phase, Serving):
         body = {"code": Code.UNAVAILABLE, "message": phase.rejection}
         routes.register("/v3/", lambda call: call.json(503, body))
     elif setup.flags["enable-grpc-gateway"]:
         replica = phase.node.replica
-        limits = listener.options.request_bytes_max, replica.max_txn_ops
+        limits = options.request_bytes_max, replica.max_txn_ops
         add_gateway(routes, replica, phase.table, *limits)
 
 
@@ -58,7 +61,7 @@ def add_gateway(
     request_bytes_max: int,
     txn_ops_max: int,
 ) -> None:
-    """Mount the gateway at ``/v3/`` and its legacy alias."""
+    """Mount the gateway at ``/v3/`` and at etcd's alias ``/v3beta/``."""
 
     @cache
     def load() -> HttpFunction:

@@ -10,11 +10,11 @@ from revstore_member.server.config.setting import LOGS
 from revstore_member.server.hookspecs import FeatureSettings, Phase, Setup, hookimpl
 
 if TYPE_CHECKING:
+    from revstore.interfaces.transport import ServeOptions
     from revstore_member.api.http import HttpRoutes
     from revstore_member.api.service import Services
     from revstore_member.replica.components import Component
     from revstore_member.server.asyncio_shell import AsyncNode
-    from revstore_member.server.client_sockets import Listener
     from revstore_member.server.metric_families import Family
 
 
@@ -30,7 +30,7 @@ def add_settings() -> FeatureSettings:
 
 @hookimpl
 def attach_member(setup: Setup) -> Sequence[Component]:
-    if setup.flags["metrics"] != "extensive":
+    if setup.flags.get("metrics") != "extensive":
         return []
     from revstore_features.metrics.calls import CallLatencies
 
@@ -38,10 +38,10 @@ def attach_member(setup: Setup) -> Sequence[Component]:
 
 
 @hookimpl
-def add_routes(routes: HttpRoutes, phase: Phase, listener: Listener) -> None:
+def add_routes(routes: HttpRoutes, phase: Phase, options: ServeOptions) -> None:
     from revstore_features.metrics.routes import add_probes_and_metrics
 
-    add_probes_and_metrics(routes, phase, listener.options.traffic)
+    add_probes_and_metrics(routes, phase, options.traffic)
 
 
 @hookimpl

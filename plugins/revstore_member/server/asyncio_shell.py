@@ -32,6 +32,7 @@ from revstore.errors import (
     StorageError,
     Unavailable,
 )
+from revstore.plugin.manager import PluginManager
 from revstore_member.replica.damage import repair
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.mode import Mode
@@ -53,7 +54,6 @@ from revstore_member.replica.startup.neighbors import check_no_store_nearby
 from revstore_member.server.apply_rules import RulesMonitor
 from revstore_member.server.background import start_task
 from revstore_member.server.etcd import peering_class
-from revstore_member.server.hookspecs import Opening, Setup
 from revstore_member.server.messenger import PeerMessenger
 from revstore_member.server.old_releases import ReleaseCheck, serve_program
 
@@ -80,9 +80,19 @@ class RemovedError(Unavailable):
 class AsyncNode:
     """A member that runs on an event loop; see ``Opener``."""
 
-    def __init__(self, setup: Setup, mode: Mode, random: Random) -> None:
+    def __init__(
+        self,
+        settings: MemberSettings,
+        plugins: PluginManager,
+        peers: PeerSettings | None,
+        mode: Mode,
+        random: Random,
+    ) -> None:
+        """``peers`` is None if the consensus is for a single member."""
         self._loop = asyncio.get_running_loop()
-        self._setup = setup
+        self._settings = settings
+        self._plugins = plugins
+        self._peers = peers
         self._mode = mode
         self._random = random
         self.clock = MonotonicClock()
@@ -102,8 +112,8 @@ class AsyncNode:
         self.loop_delays = Histogram(NETWORK_BOUNDS_S)
         """Event loop lag, sampled at each heartbeat."""
         self._has_started = self._closed = False
-        self._files = RepairFiles.of(setup.settings)
-        self._had_data = has_data(setup.settings.data_dir)
+        self._files = RepairFiles.of(settings)
+        self._had_data = has_data(settings.data_dir)
         self._failed_successors: list[int] = []
         self.replica: Replica
         """The member's replica; set by ``open_data``."""
@@ -116,40 +126,42 @@ class AsyncNode:
         self._is_chosen = False
         """True if the operator has forced this very start."""
 
-    @classmethod
     async def open_data(
-        cls, setup: Setup, opening: Opening, mode: Mode, random: Random
-    ) -> AsyncNode:
-        """Open the member's directory. Call ``start`` next, and ``close`` in any case.
+        self, joining: JoinInfo | None, *, is_force_chosen: bool
+    ) -> None:
+        """Open the member's directory; see ``Opening`` for the arguments.
+
+        If that succeeds, call ``start`` next, and ``close`` in any case.
 
         Raises: see ``open_member``.
         """
-        node = cls(setup, mode, random)
         try:
-            await node._open(opening)
+            await self._open(joining, is_force_chosen=is_force_chosen)
         except BaseException:
-            node._worker.shutdown()
+            self._worker.shutdown()
             raise
-        return node
 
-    async def _open(self, opening: Opening) -> None:
-        settings, joining, setup = opening.settings, opening.joining, self._setup
-        if setup.has_external_log:
+    async def _open(self, joining: JoinInfo | None, *, is_force_chosen: bool) -> None:
+        settings, plugins = self._settings, self._plugins
+        consensus = plugins.find("consensus", settings.consensus.name)
+        if consensus.capabilities.external_log:
             from revstore_member.server.external.session import ExternalSession
 
-            external = await ExternalSession.open(settings, setup.plugins, setup.peers)
+            external = await ExternalSession.open(settings, plugins, self._peers)
             self._external, joining = external, external.joining
         if joining is None:
-            joining = await _join_or_check_start(settings, setup)
+            joining = await _join_or_check_start(
+                settings, self._peers, has_external_log=self._external is not None
+            )
         self._joining = joining
         if self._external is not None:
             is_forced = self._external.is_forced(settings)
             settings = replace(settings, force_new_cluster=is_forced)
-        self._is_chosen = settings.force_new_cluster and opening.is_force_chosen
+        self._is_chosen = settings.force_new_cluster and is_force_chosen
         open_directory = partial(
             open_member,
             settings,
-            setup.plugins,
+            plugins,
             self,
             threaded=True,
             mode=self._mode,
@@ -174,8 +186,8 @@ class AsyncNode:
             start_listeners(replica, is_forced=self._is_chosen)
         if self._files.read_note(layout.SUSPECT) is not None:
             await self._verify()
-        if self._setup.peers is not None:
-            self.peering = await self._join(self._setup.peers)
+        if self._peers is not None:
+            self.peering = await self._join(self._peers)
             repair.connect_to_contacts(self._files, replica, self.peering)
             self._call_first(self.peering)
         for component in replica.components:
@@ -492,23 +504,23 @@ def _without_gc(work: Callable[[], T]) -> T:
 
 
 async def _join_or_check_start(
-    settings: MemberSettings, setup: Setup
+    settings: MemberSettings, peers: PeerSettings | None, *, has_external_log: bool
 ) -> JoinInfo | None:
     """Return the identity that a running cluster gives a member without data, if any.
 
     Raises: ConfigError if the member would otherwise start empty beside its data.
     """
-    if setup.peers is not None and _is_first_start(settings):
+    if peers is not None and _is_first_start(settings):
         from revstore_member.server.join import request_membership
 
-        if (joining := await request_membership(settings, setup.peers)) is not None:
+        if (joining := await request_membership(settings, peers)) is not None:
             return joining
-    if not setup.has_external_log:
+    if not has_external_log:
         check_no_store_nearby(settings)
     if settings.listener_flags:
         from revstore_member.server.empty_start import check_new_member
 
-        await check_new_member(settings, setup.peers)
+        await check_new_member(settings, peers)
     return None
 
 

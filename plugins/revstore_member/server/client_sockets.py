@@ -128,7 +128,9 @@ def options_with_routes(listener: Listener, phase: Phase, setup: Setup) -> Serve
     else:
         # Probes and scrapes use a pod's address, which no host-whitelist can foresee.
         routes = HttpRoutes(origins=origins)
-    features.installed().add_routes(routes, phase, listener, setup)
+    features.installed().add_routes(
+        routes, phase, setup, listener.options, serves_api=listener.serves_http_api
+    )
     upload_paths = frozenset(routes.upload_paths)
     return msgspec.structs.replace(
         listener.options, http=routes, upload_paths=upload_paths

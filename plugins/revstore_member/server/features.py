@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import cache
+from functools import cache, cached_property
 from importlib import import_module
 from itertools import chain
 from types import ModuleType
@@ -23,11 +23,11 @@ from revstore_member.server.hookspecs import (
 )
 
 if TYPE_CHECKING:
+    from revstore.interfaces.transport import ServeOptions
     from revstore_member.api.http import HttpRoutes
     from revstore_member.api.service import Services
     from revstore_member.replica.replica import Replica
     from revstore_member.server.asyncio_shell import AsyncNode
-    from revstore_member.server.client_sockets import Listener
     from revstore_member.server.config.flags import ServerConfig
     from revstore_member.server.metric_families import Family
 
@@ -50,6 +50,7 @@ class Features:
         manager.check_pending()
         self._hook = manager.hook
 
+    @cached_property
     def settings(self) -> Sequence[FeatureSettings]:
         return list(self._hook.add_settings())
 
@@ -67,10 +68,20 @@ class Features:
             replica.attach(component)
 
     def add_routes(
-        self, routes: HttpRoutes, phase: Phase, listener: Listener, setup: Setup
+        self,
+        routes: HttpRoutes,
+        phase: Phase,
+        setup: Setup,
+        options: ServeOptions,
+        *,
+        serves_api: bool,
     ) -> None:
         self._hook.add_routes(
-            routes=routes, phase=phase, listener=listener, setup=setup
+            routes=routes,
+            phase=phase,
+            setup=setup,
+            options=options,
+            serves_api=serves_api,
         )
 
     def metrics(self, node: AsyncNode, table: Services) -> Iterable[Family]:
@@ -89,7 +100,10 @@ def _import(name: str) -> ModuleType | None:
     try:
         return import_module(path)
     except ModuleNotFoundError as exc:
-        if exc.name not in (path, path.partition(".")[0]):
+        is_left_out = f"{path}.".startswith(f"{exc.name}.")
+        if (
+            not is_left_out
+        ):  # The feature is there, but a module that it imports is not.
             raise
         if name in REQUIRED_FEATURES:
             raise PluginError(

@@ -1,9 +1,9 @@
 """The hooks through which features join a server. They are private, and may change.
 
-A feature is a subpackage of ``revstore_features`` whose module ``plugin`` implements some of
-them, each marked with ``hookimpl``. An implementation names only the arguments that it
-needs, and gives them no defaults, which pluggy would use instead. A server imports every
-such module, so it should import the rest of its package inside the hooks.
+A feature is a subpackage of ``revstore_features`` whose module ``plugin`` implements some
+of them, each marked with ``hookimpl``. An implementation names only the arguments that it
+needs, and gives them no defaults, which pluggy would use instead. Every command that reads
+a server's flags loads every such module, so keep slow imports inside the hooks.
 
 The hooks run at a start or for a scrape, never for a client's request.
 """
@@ -18,7 +18,8 @@ import pluggy
 
 from revstore.plugin.manager import PluginManager
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # Slow to import, and ``revstore --help`` loads this module.
+    from revstore.interfaces.transport import ServeOptions
     from revstore_member.api.http import HttpRoutes
     from revstore_member.api.service import Services
     from revstore_member.replica.components import Component
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from revstore_member.replica.settings import MemberSettings
     from revstore_member.replica.startup.bootstrap import JoinInfo
     from revstore_member.server.asyncio_shell import AsyncNode
-    from revstore_member.server.client_sockets import Listener
     from revstore_member.server.config.builder import ConfigBuilder
     from revstore_member.server.config.flags import ServerConfig
     from revstore_member.server.config.setting import Setting
@@ -149,9 +149,17 @@ def attach_member(
 
 @hookspec
 def add_routes(
-    routes: HttpRoutes, phase: Phase, listener: Listener, setup: Setup
+    routes: HttpRoutes,
+    phase: Phase,
+    setup: Setup,
+    options: ServeOptions,
+    serves_api: bool,
 ) -> None:
-    """Register HTTP paths. Each phase has new routes for each listener."""
+    """Register HTTP paths. Each phase has new routes for each listener.
+
+    ``options`` are the listener's. ``serves_api`` is False if it is only for probes and
+    metrics (``--listen-metrics-urls``).
+    """
 
 
 @hookspec

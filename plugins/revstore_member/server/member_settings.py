@@ -13,7 +13,8 @@ from revstore_member.replica.settings import (
     MemberSettings,
     PluginChoice,
 )
-from revstore_member.server.config.flags import SETTINGS, ServerConfig
+from revstore_member.server.config.all_flags import all_settings
+from revstore_member.server.config.flags import ServerConfig
 from revstore_member.server.config.load import LoadedConfig
 
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
@@ -92,8 +93,9 @@ def plugin_choice(
         # Opening the plugin reports this, unless the command does not need it.
         return PluginChoice(name, options)
     for flag, option in flag_options.items():
-        if flag not in SETTINGS:
+        setting = all_settings().get(flag)
+        if setting is None:
             raise PluginError(f"{kind} {name!r} follows the unknown flag --{flag}")
-        if (value := loaded.config.get(flag)) != SETTINGS[flag].default:
+        if (value := loaded.config.get(flag)) != setting.default:
             options[option] = value
     return PluginChoice(name, options)

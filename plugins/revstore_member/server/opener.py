@@ -47,15 +47,19 @@ class Opener:
             RemovedError: the member was removed from its cluster.
             Unavailable: the member stopped during startup.
         """
-        opening = Opening(self._setup.settings, joining)
+        setup = self._setup
+        opening = Opening(setup.settings, joining)
         for preparation in self._preparations:
             opening = await preparation.prepare(opening)
-        node = await AsyncNode.open_data(self._setup, opening, self._mode, self._random)
+        node = AsyncNode(
+            opening.settings, setup.plugins, setup.peers, self._mode, self._random
+        )
+        await node.open_data(opening.joining, is_force_chosen=opening.is_force_chosen)
         replica = node.replica
         try:
             for preparation in self._preparations:
                 preparation.on_opened()
-            self._features.attach(replica, self._setup, opening)
+            self._features.attach(replica, setup, opening)
             on_opened(node)
             await node.start()
         except BaseException as exc:

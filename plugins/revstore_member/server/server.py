@@ -30,8 +30,9 @@ from revstore_member.replica.peers.peering import PeerSettings
 from revstore_member.server import interpreter
 from revstore_member.server.asyncio_shell import AsyncNode, RemovedError
 from revstore_member.server.client_sockets import Listener, listen, make_listeners
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.builder import DEFAULT_ORIGIN
-from revstore_member.server.config.flags import SECRETS, SETTINGS, ServerConfig
+from revstore_member.server.config.flags import ServerConfig
 from revstore_member.server.config.load import LoadedConfig
 from revstore_member.server.hash_thread import run_hash
 from revstore_member.server.hookspecs import Serving, Setup
@@ -103,8 +104,8 @@ def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
     """Return the non-default settings for logging, with secrets omitted."""
     return {
         name: loaded.config.get(name)
-        for name, origin in loaded.origins.items()
-        if origin != DEFAULT_ORIGIN and name in SETTINGS and name not in SECRETS
+        for name, setting in all_settings().items()
+        if loaded.origins[name] != DEFAULT_ORIGIN and not setting.is_secret
     }
 
 

@@ -16,7 +16,7 @@ from revstore.common import kernels, logs
 from revstore.errors import StorageError
 from revstore.plugin.sources import SERVER_COMMANDS
 from revstore.version import revstore_version
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.load import LoadedConfig
 from revstore_member.state.mvcc.rows import meta_row
 from tests.support.cli import Cli
@@ -71,7 +71,7 @@ def test_every_command_has_help(cli: Cli, flag: str) -> None:
 def test_serve_help_lists_all_settings(cli: Cli) -> None:
     """No setting is missing from the help text."""
     out = cli.out("serve --help")
-    assert [name for name in SETTINGS if f"  --{name}" not in out] == []
+    assert [name for name in all_settings() if f"  --{name}" not in out] == []
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_config_show(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     assert rows[retention] == ["1h", f"flag --{retention}"]
     assert rows["log-level"] == ["warn", "profile embedded"]
     document = json.loads(cli.out(f"{command} --json"))
-    assert set(rows) - {"SETTING"} == set(document) >= set(SETTINGS)
+    assert set(rows) - {"SETTING"} == set(document) >= set(all_settings())
     assert document["name"] == {"value": "n", "text": "n", "origin": origin}
     assert document[retention]["value"] == 3600
 

@@ -14,7 +14,7 @@ import pytest
 
 from revstore.plugin.listeners import listener_flags
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.parser import KNOWN_FLAGS
+from revstore_member.server.config.all_flags import known_flags
 from tests.support.manual import page
 from tests.support.process import run_command
 from tests.support.repository import REPOSITORY
@@ -53,7 +53,7 @@ def test_generated_pages_say_so(name):
 def test_each_server_flag_has_one_row():
     """The rows are exactly the flags that the server accepts."""
     rows = re.findall(r"^\| `--(.*?)` \|", page("reference/settings.md"), re.MULTILINE)
-    accepted = {*KNOWN_FLAGS, *listener_flags()} - unsupported.REMOVED.keys()
+    accepted = {*known_flags(), *listener_flags()} - unsupported.REMOVED.keys()
     assert sorted(rows) == sorted(accepted)
     assert options_in(command_sections()["revstore serve"]) == {}
 

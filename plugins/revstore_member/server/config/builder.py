@@ -6,7 +6,7 @@ than raised, so that they can all be reported at once.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -16,11 +16,11 @@ from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.flags import RESTRICTIONS, SECRETS, SETTINGS
+from revstore_member.server.config.flags import suggest_flag
 from revstore_member.server.config.formats import Format, format_value, parse_value
-from revstore_member.server.config.parser import suggest_flag
 from revstore_member.server.config.passwords import check_no_password, hide_passwords
 from revstore_member.server.config.profiles import PROFILES
+from revstore_member.server.config.setting import Setting
 
 DEFAULT_ORIGIN = "default"
 DIRECTORY_ORIGIN = "data directory"
@@ -64,9 +64,11 @@ def no_settings(source: str) -> ConfigError:
 class ConfigBuilder:
     """The values merged so far, where each came from, and any warnings or problems."""
 
-    def __init__(self) -> None:
-        self.values = {name: setting.default for name, setting in SETTINGS.items()}
-        self.origins = dict.fromkeys(SETTINGS, DEFAULT_ORIGIN)
+    def __init__(self, settings: Mapping[str, Setting]) -> None:
+        self.settings = settings
+        """The server's and the features' settings, by flag name."""
+        self.values = {name: setting.default for name, setting in settings.items()}
+        self.origins = dict.fromkeys(settings, DEFAULT_ORIGIN)
         self.options: list[PluginOption] = []
         self.peer_transport_options: dict[str, Any] = {}
         self.other_transport_options: dict[str, dict[str, Any]] = {}
@@ -120,7 +122,7 @@ class ConfigBuilder:
     def warn_unknown(self, name: str, origin: str) -> None:
         """Warn about an unknown or obsolete name where it is not an error."""
         reason = unsupported.REMOVED.get(name)
-        hint = f" ({reason})" if reason else suggest_flag(name)
+        hint = f" ({reason})" if reason else suggest_flag(name, self.settings)
         self.warnings.append(f"{origin}: ignoring unknown setting {name}{hint}")
 
     def set(self, name: str, value: Any, origin: str) -> None:
@@ -128,7 +130,8 @@ class ConfigBuilder:
         if name == "feature-gates":
             # Merge gates individually, so that setting one does not reset the others.
             value = self[name] | value
-        is_restricted = name in RESTRICTIONS and self[name] != SETTINGS[name].default
+        setting = self.settings[name]
+        is_restricted = setting.is_restriction and self[name] != setting.default
         if is_restricted and any(self[name]) and not any(value):
             # Probably a template with a missing variable.
             self.problems.append(
@@ -149,15 +152,17 @@ class ConfigBuilder:
             self.warnings.append(f"{origin}: {name} has been renamed to {new_name}")
             name = new_name
         hide_passwords(raw)
-        if name in SECRETS and not isinstance(raw, str):  # The parser would quote it.
+        setting = self.settings.get(name)
+        if setting and setting.is_secret and not isinstance(raw, str):
+            # The parser's error would quote the secret.
             self.problems.append(f"{origin}: {name} must be text; put it in quotes")
             return
         try:
-            if setting := SETTINGS.get(name):
+            if setting:
                 if not setting.is_secret:
                     check_no_password(name, setting.syntax, raw)
                 value = setting.validate(parse(setting.syntax, raw))
-                if name in RESTRICTIONS and value == () and raw != []:
+                if setting.is_restriction and value == () and raw != []:
                     value = ("",)  # As in etcd; see ``security.drop_empty_items``.
                 self.set(name, value, origin)
             elif gate := unsupported.GATED.get(name):
@@ -172,7 +177,7 @@ class ConfigBuilder:
             elif is_listener_flag(name):
                 self.listener_flags[name], self.origins[name] = raw, origin
             else:
-                hint = suggest_flag(name)
+                hint = suggest_flag(name, self.settings)
                 self.problems.append(f"{origin}: unknown setting {name}{hint}")
         except ValueError as exc:
             self.problems.append(f"{origin}: {name}: {exc}")
@@ -287,7 +292,7 @@ class ConfigBuilder:
     def _ignore_option(self, name: str, value: Any, message: str) -> None:
         """A server's setting at the end of a TOML file is in the last plugin's table."""
         name = name.lower().replace("_", "-")
-        if name in SETTINGS or is_listener_flag(name):
+        if name in self.settings or is_listener_flag(name):
             text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
             remedy = "move it under [server]"
             self.ignored.append(IgnoredValue(name, text, message, remedy))

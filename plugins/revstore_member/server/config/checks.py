@@ -12,9 +12,9 @@ from pathlib import Path
 from revstore.common.url_secrets import split_url
 from revstore.common.urls import same_urls
 from revstore.errors import ConfigError
+from revstore_member.server import features
 from revstore_member.server.config import security, unsupported
 from revstore_member.server.config.builder import ConfigBuilder
-from revstore_member.server.config.flags import FEATURE_SETTINGS, SETTINGS
 from revstore_member.server.config.formats import (
     Format,
     host_and_port,
@@ -81,7 +81,7 @@ def check(config: ConfigBuilder) -> None:
     for name in ("name", "backend", "wal", "consensus", "transport", "peer-transport"):
         if not config[name].strip():
             config.reject(name, "must not be empty")
-    for feature in FEATURE_SETTINGS:
+    for feature in features.installed().settings:
         if feature.check is not None:
             feature.check(config)
     for prefix in ("", "peer-", "peer-client-"):
@@ -109,7 +109,7 @@ def check(config: ConfigBuilder) -> None:
 
 
 def _check_plausible(config: ConfigBuilder) -> None:
-    for name, setting in SETTINGS.items():
+    for name, setting in config.settings.items():
         is_written = config.is_set(name) and not config.is_derived(name)
         if is_written and (reason := setting.doubt(config[name])):
             config.warn(name, reason)

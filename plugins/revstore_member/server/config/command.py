@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import click
 
 from revstore.plugin.manager import PluginManager
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
+from revstore_member.server.config.flags import COMMAND_FLAGS
 from revstore_member.server.config.formats import Format
-from revstore_member.server.config.parser import COMMAND_FLAGS
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -27,12 +27,13 @@ class ServerFlagsCommand(click.Command):
         from click.shell_completion import CompletionItem
 
         flag = previous.lstrip("-") if previous.startswith("-") else ""
-        setting = SETTINGS.get(flag)
+        settings = all_settings()
+        setting = settings.get(flag)
         candidates: Mapping[str, str | None]
         if incomplete.startswith("-"):
             candidates = {
-                f"--{name}": SETTINGS[name].description if name in SETTINGS else None
-                for name in (*SETTINGS, *COMMAND_FLAGS)
+                f"--{name}": settings[name].description if name in settings else None
+                for name in (*settings, *COMMAND_FLAGS)
             }
         elif setting and setting.syntax is Format.PLUGIN:
             kind = flag.removeprefix("peer-")

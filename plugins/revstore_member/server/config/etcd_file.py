@@ -8,12 +8,13 @@ from revstore.common.text_files import lookalike_hint, paste_hint
 from revstore.errors import ConfigError
 from revstore.plugin.listeners import is_listener_flag
 from revstore_member.server.config import unsupported
+from revstore_member.server.config.all_flags import known_flags
 from revstore_member.server.config.builder import (
     ConfigBuilder,
     IgnoredValue,
     no_settings,
 )
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.flags import COMMAND_FLAGS
 from revstore_member.server.config.formats import (
     ALLOW_LIST_FORMATS,
     Format,
@@ -21,7 +22,6 @@ from revstore_member.server.config.formats import (
     parse_items,
 )
 from revstore_member.server.config.ignored import is_protection
-from revstore_member.server.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore_member.server.config.unknown_keys import (
     KeyPath,
     holds_anchor,
@@ -78,11 +78,6 @@ SECTIONS: dict[str, dict[str, str]] = {
 }
 """Flag names by section and key. Top-level keys are already flag names."""
 
-_TOP_LEVEL = {
-    name: name
-    for name in KNOWN_FLAGS
-    if name not in COMMAND_FLAGS and name not in unsupported.REMOVED
-}
 _KEEP_ONE = "keep only one of them"
 _RETYPED = re.compile(r"(?i:y|n|yes|no|on|off)|0[\dxob]\w*|\d+\.\d*0|\d+_[\d_]+")
 """Scalars that lose their spelling if they are read as a boolean or a number."""
@@ -111,9 +106,18 @@ def _has_values(node: Node) -> bool:
     return node.value is not None
 
 
+def _top_level() -> dict[str, str]:
+    """Return the flag names by key, like ``SECTIONS``, for the top of the file."""
+    return {
+        name: name
+        for name in known_flags()
+        if name not in COMMAND_FLAGS and name not in unsupported.REMOVED
+    }
+
+
 def _add_section(section: str, node: Node, source: str, config: ConfigBuilder) -> None:
     assert isinstance(node.value, dict)
-    names = SECTIONS.get(section, _TOP_LEVEL)
+    names = SECTIONS.get(section) or _top_level()
     parents = tuple(section.split(".")) if section else ()
     for key, entry in node.overridden:
         why = "is overridden by a later line"
@@ -149,7 +153,7 @@ def _in_order_of_effect(entries: dict[str, Entry]) -> list[tuple[str, Entry]]:
 
 
 def _add_setting(name: str, node: Node, origin: str, config: ConfigBuilder) -> None:
-    setting = SETTINGS.get(unsupported.RENAMED.get(name, name))
+    setting = config.settings.get(unsupported.RENAMED.get(name, name))
     fmt = setting.syntax if setting else Format.LIST
     try:
         text = _flag_text(node, fmt)
@@ -225,8 +229,8 @@ def _note_dropped(
 
 def _note_replaced(name: str, origin: str, config: ConfigBuilder) -> None:
     """Record a value that another key for the same setting is about to replace."""
-    if name in SETTINGS and is_protection(name) and config.is_set(name):
-        text = format_value(SETTINGS[name].syntax, config[name])
+    if name in config.settings and is_protection(name) and config.is_set(name):
+        text = format_value(config.settings[name].syntax, config[name])
         message = f"{config.origins[name]}: {name} is overridden by {origin}"
         config.ignored.append(
             IgnoredValue(name, text, message, _KEEP_ONE, is_reported=True)

@@ -1,7 +1,7 @@
 """The server's settings, with their types, defaults and descriptions.
 
 Flags, environment variables, file keys, help text and ``docs/reference/settings.md``
-are all generated from ``ServerConfig`` and from the features' settings.
+are all generated from ``ServerConfig`` and from the features' settings (``all_flags``).
 
 Names match etcd's flags. Durations are in seconds,
 except for ``heartbeat_interval`` and ``election_timeout`` (milliseconds, as in etcd).
@@ -12,12 +12,12 @@ A flag reaches the replica only if ``revstore_member.server.member_settings`` pa
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-from revstore.errors import PluginError
-from revstore_member.server import features
+from revstore.common.suggest import close_matches
+from revstore.plugin.listeners import listener_flags
 from revstore_member.server.config.formats import Format
 from revstore_member.server.config.setting import (
     CLIENTS,
@@ -35,6 +35,9 @@ from revstore_member.server.config.setting import (
 MAX_UINT32 = 4_294_967_295
 BUMP_MAX = 2**62
 """Revisions have 63 bits, and the store needs room to go on."""
+COMMAND_SWITCHES = ("debug", "version", "help")
+COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
+"""``serve`` flags that are not settings."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -415,43 +418,37 @@ class ServerConfig:
 
     @classmethod
     def from_flags(cls, values: Mapping[str, Any]) -> ServerConfig:
-        own = {flag.replace("-", "_"): values[flag] for flag in values if flag in _OWN}
-        others = {flag: values[flag] for flag in values if flag not in _OWN}
+        own, others = {}, {}
+        for flag, value in values.items():
+            if flag in OWN_SETTINGS:
+                own[flag.replace("-", "_")] = value
+            else:
+                others[flag] = value
         return cls(**own, feature_flags=others)
 
     def get(self, flag: str) -> Any:
         """Look up a value by its flag name."""
-        if flag in _OWN:
+        if flag in OWN_SETTINGS:
             return getattr(self, flag.replace("-", "_"))
-        return self.feature_flags.get(flag, SETTINGS[flag].default)
+        return self.feature_flags[flag]
 
     def flags(self) -> dict[str, Any]:
         """Return all values by flag name."""
-        return {flag: self.get(flag) for flag in SETTINGS}
+        return {flag: self.get(flag) for flag in (*OWN_SETTINGS, *self.feature_flags)}
 
 
-def _with_features(own: Mapping[str, Setting]) -> dict[str, Setting]:
-    """Add the features' settings, each at the end of its group."""
-    settings = dict(own)
-    for feature in FEATURE_SETTINGS:
-        for flag, setting in feature.by_flag.items():
-            if settings.setdefault(flag, setting) is not setting:
-                raise PluginError(f"the flag --{flag} is declared twice")
-    groups = [setting.group for setting in settings.values()]
-    return dict(sorted(settings.items(), key=lambda item: groups.index(item[1].group)))
-
-
-_OWN: dict[str, Setting] = {
+OWN_SETTINGS: Mapping[str, Setting] = {
     config_field.name.replace("_", "-"): config_field.metadata["setting"]
     for config_field in fields(ServerConfig)
     if config_field.metadata
 }
-FEATURE_SETTINGS = features.installed().settings()
-SETTINGS = _with_features(_OWN)
-"""All settings by flag name, in the order of the help text."""
-SECRETS = tuple(flag for flag, setting in SETTINGS.items() if setting.is_secret)
-RESTRICTIONS = tuple(
-    flag
-    for flag, setting in SETTINGS.items()
-    if setting.protection is Protection.RESTRICTION
-)
+"""The settings that belong to no feature, by flag name."""
+
+
+def suggest_flag(name: str, settings: Iterable[str], prefix: str = "") -> str:
+    """Return "; did you mean ...?" with up to two similar flags, if there are any."""
+    name = name.lower().replace("_", "-")
+    known = [*settings, *COMMAND_FLAGS, *listener_flags()]
+    matches = close_matches(name, known, count=2, cutoff=0.7)
+    names = " or ".join(prefix + match for match in matches)
+    return f"; did you mean {names}?" if names else ""

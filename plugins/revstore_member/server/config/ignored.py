@@ -17,10 +17,9 @@ from revstore.common.suggest import close_matches
 from revstore.plugin.listeners import is_listener_flag, listener_flags, listener_plugins
 from revstore.plugin.schemes import has_tls
 from revstore_member.server.config import checks, security
+from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.config.builder import ConfigBuilder, IgnoredValue
-from revstore_member.server.config.flags import SETTINGS
 from revstore_member.server.config.formats import parse_value
-from revstore_member.server.config.parser import KNOWN_FLAGS
 from revstore_member.server.config.setting import Protection
 
 SIMILARITY_MIN = 0.8
@@ -37,7 +36,6 @@ _RESTORE_CHOICES = (
 )
 _PROTECTIONS = frozenset(
     {
-        *(name for name, setting in SETTINGS.items() if setting.protection),
         *_AUTO_TLS,
         *_LISTENERS,
         *_WILDCARD_LISTS,
@@ -46,11 +44,14 @@ _PROTECTIONS = frozenset(
         "config-file",
     }
 )
+"""The flags that protect although they declare no ``Protection``."""
 
 
 def is_protection(name: str) -> bool:
     """Return whether ignoring a setting can expose the data, hide it, or lose it."""
-    if name in SETTINGS or not is_listener_flag(name):
+    if setting := all_settings().get(name):
+        return setting.protection is not None or name in _PROTECTIONS
+    if not is_listener_flag(name):
         return name in _PROTECTIONS
     # These encrypt and keep what a listener plugin writes, such as the archive.
     return name.endswith(("-key-file", "-retention")) or _enables_backups(name)
@@ -100,7 +101,7 @@ def _spellings() -> Iterator[tuple[str, str]]:
         }
         for start in (prefix, side, f"{side}-transport-security"):
             yield from ((start + key, name) for key, name in keys.items())
-    yield from ((name, name) for name in (*KNOWN_FLAGS, *listener_flags()))
+    yield from ((name, name) for name in (*known_flags(), *listener_flags()))
 
 
 def _is_missing(value: IgnoredValue, config: ConfigBuilder) -> bool:
@@ -115,9 +116,9 @@ def _is_missing(value: IgnoredValue, config: ConfigBuilder) -> bool:
         return not config.has_file and os.path.isfile(text)
     if not _would_act(name, text, config):
         return False
-    if name not in SETTINGS:
+    if name not in config.settings:
         return not config.listener_flags.get(name)
-    setting = SETTINGS[name]
+    setting = config.settings[name]
     try:
         wanted = setting.validate(parse_value(setting.syntax, text))
     except ValueError:
@@ -145,7 +146,7 @@ def _is_in_effect(name: str, wanted: Any, config: ConfigBuilder) -> bool:
     actual = config[name]
     if wanted == actual:
         return True
-    protection = SETTINGS[name].protection
+    protection = config.settings[name].protection
     if protection in (Protection.WHEN_ON, Protection.KEY_PAIR):
         return bool(actual)
     if protection is Protection.WHEN_OFF:

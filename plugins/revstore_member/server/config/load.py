@@ -21,13 +21,13 @@ from revstore.plugin.kinds import KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.options import OptionText
 from revstore_member.server.config import checks, ignored, unsupported
+from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.config.builder import (
     ConfigBuilder,
     IgnoredValue,
     PluginOption,
 )
-from revstore_member.server.config.flags import SETTINGS, ServerConfig
-from revstore_member.server.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
+from revstore_member.server.config.flags import COMMAND_FLAGS, ServerConfig
 from revstore_member.server.config.service_links import (
     is_linked_service,
     is_service_link,
@@ -117,7 +117,7 @@ def load_config(
         ConfigError: a file cannot be read.
     """
     environ = os.environ if environ is None else environ
-    config = ConfigBuilder()
+    config = ConfigBuilder(all_settings())
     if file := file or str(flags.get("config") or environ.get("REVSTORE_CONFIG", "")):
         from revstore_member.server.config.files import read_file
 
@@ -185,7 +185,7 @@ def _add_overrides(
         if is_service_link(variable, text):
             continue
         name = variable.partition("_")[2].lower().replace("_", "-")
-        is_security = name in SETTINGS and SETTINGS[name].guards
+        is_security = name in config.settings and config.settings[name].guards
         # As in etcd, an empty variable is unset, but a blank security setting is not.
         is_set = text.strip() or (is_security and text.strip("\r\n"))
         if not is_set:
@@ -195,7 +195,7 @@ def _add_overrides(
                 _ignore_misspelled(config, variable, name, text)
         elif name == "config":  # Only REVSTORE_CONFIG exists.
             _ignore_misspelled(config, variable, "config-file", text)
-        elif name not in KNOWN_FLAGS and not is_listener_flag(name):
+        elif name not in known_flags() and not is_listener_flag(name):
             _add_unknown_variable(config, variable, name, text)
         elif applies(name, text, "environment", variable):
             if not text.strip():
@@ -226,7 +226,7 @@ def _add_overrides(
 def _applies_beside_file(name: str) -> bool:
     # etcd ignores flags and environment variables when it is given a configuration
     # file, and existing manifests may rely on that.
-    if setting := SETTINGS.get(name):
+    if setting := all_settings().get(name):
         is_revstore_only = setting.group in (PLUGINS.title, RESTORE.title)
         return is_revstore_only or setting.applies_beside_file
     return is_listener_flag(name)

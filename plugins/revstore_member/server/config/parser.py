@@ -9,27 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from revstore.common.suggest import close_matches
 from revstore.errors import UsageError
 from revstore.plugin.listeners import is_listener_flag, listener_flags
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.flags import RESTRICTIONS, SECRETS, SETTINGS
+from revstore_member.server.config.all_flags import all_settings, known_flags
+from revstore_member.server.config.flags import COMMAND_SWITCHES, suggest_flag
 from revstore_member.server.config.formats import Format
 
 _LONG_DASHES = ("\u2013", "\u2014", "\u2212")
-COMMAND_SWITCHES = ("debug", "version", "help")
-COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
-"""``serve`` flags that are not settings."""
 BUNDLES = ("config", "config-file", "profile")
 """Flags that stand for many settings, all of which a second value would drop."""
-KNOWN_FLAGS = (
-    *SETTINGS,
-    *COMMAND_FLAGS,
-    *unsupported.FLAGS,
-    *unsupported.RENAMED,
-    *unsupported.GATED,
-    *unsupported.REMOVED,
-)
 
 
 def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
@@ -40,10 +29,12 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
     """
     flags: dict[str, str | list[str]] = {}
     remaining = list(arguments)
+    settings = all_settings()
     name = ""
     while remaining and remaining != ["--"]:
         arg = remaining.pop(0)
-        if name in SECRETS and not arg.startswith("-"):  # It may be part of the secret.
+        follows_secret = name in settings and settings[name].is_secret
+        if follows_secret and not arg.startswith("-"):  # It may be part of the secret.
             raise UsageError(f"--{name} has a stray word after it; quote its value")
         if arg.startswith(_LONG_DASHES):
             raise UsageError(f"{arg!r} starts with a long dash; type two hyphens")
@@ -55,9 +46,9 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
             )
         arg = "--help" if arg == "-h" else arg
         name, equals, value = arg.removeprefix("-").removeprefix("-").partition("=")
-        if name not in KNOWN_FLAGS and not is_listener_flag(name):
+        if name not in known_flags() and not is_listener_flag(name):
             raise UsageError(
-                f"unknown flag --{name}{suggest_flag(name, '--')} "
+                f"unknown flag --{name}{suggest_flag(name, settings, '--')} "
                 "(see 'revstore serve --help')"
             )
         if not equals:
@@ -65,7 +56,8 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
             value = "true" if is_switch(name) else remaining.pop(0)
             _check_not_swallowed(name, value)
-        if name in RESTRICTIONS and flags.get(name) and not value.strip():
+        is_restriction = name in settings and settings[name].is_restriction
+        if is_restriction and flags.get(name) and not value.strip():
             raise UsageError(f"--{name} is repeated with an empty value; remove one")
         if (not equals and value == "=") or remaining[:1] == ["="]:
             raise UsageError(f"--{name} has spaces around '='; remove them")
@@ -92,27 +84,18 @@ def _with_value(name: str, earlier: str | list[str], value: str) -> str | list[s
 def _check_not_swallowed(name: str, value: str) -> None:
     """After an empty shell variable, a flag takes the next flag for its value."""
     following = value.partition("=")[0]
-    setting = SETTINGS.get(following.lstrip("-")) if value.startswith("-") else None
-    if setting and setting.guards:
+    setting = all_settings().get(following.lstrip("-"))
+    if value.startswith("-") and setting and setting.guards:
         raise UsageError(f"--{name} needs a value before {following}: --{name}=VALUE")
 
 
 def is_switch(name: str) -> bool:
     """Return whether the flag can be given without a value."""
     name = unsupported.RENAMED.get(name, name)
-    if name in SETTINGS:
-        return SETTINGS[name].syntax is Format.BOOLEAN
+    if setting := all_settings().get(name):
+        return setting.syntax is Format.BOOLEAN
     if name in unsupported.FLAGS:
         return unsupported.FLAGS[name].switch
-    if name not in KNOWN_FLAGS and is_listener_flag(name):
+    if name not in known_flags() and is_listener_flag(name):
         return not listener_flags()[name].metavar
     return name in COMMAND_SWITCHES or name in unsupported.GATED
-
-
-def suggest_flag(name: str, prefix: str = "") -> str:
-    """Return "; did you mean ...?" with up to two similar flags, if there are any."""
-    name = name.lower().replace("_", "-")
-    known = [*SETTINGS, *COMMAND_FLAGS, *listener_flags()]
-    matches = close_matches(name, known, count=2, cutoff=0.7)
-    names = " or ".join(prefix + match for match in matches)
-    return f"; did you mean {names}?" if names else ""

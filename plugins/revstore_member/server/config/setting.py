@@ -68,6 +68,11 @@ class Setting:
         return self.group == SECURITY.title or self.protection is not None
 
     @property
+    def is_restriction(self) -> bool:
+        """True if an empty value allows more."""
+        return self.protection is Protection.RESTRICTION
+
+    @property
     def format(self) -> Format:
         """The plain format, whose values stay valid when ``syntax`` accepts more."""
         return self.syntax.plain

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from revstore.common.suggest import close_matches
+from revstore_member.server.config.all_flags import known_flags
 from revstore_member.server.config.ignored import is_protection, letters, meant_setting
-from revstore_member.server.config.parser import KNOWN_FLAGS
 from revstore_member.server.config.yaml_tree import Entry, Node
 
 KeyPath = tuple[str, ...]
@@ -27,7 +27,7 @@ def security_values(
         name = meant_setting(_as_flag(keys))
         if is_protection(name):
             yield keys, line, name, text
-        elif _is_in_security_section(keys) and keys[-1] not in KNOWN_FLAGS:
+        elif _is_in_security_section(keys) and keys[-1] not in known_flags():
             yield keys, line, "", text
 
 

@@ -14,7 +14,7 @@ from revstore.cli.main import main
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin import PluginManager
 from revstore_bench.workload import find_workload
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.load import load_config
 from revstore_member.server.config.parser import parse_flags
 
@@ -109,7 +109,7 @@ def test_unlikely_values_warn(tmp_path, line, message):
 @pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(
-    st.sampled_from(sorted(SETTINGS)),
+    st.sampled_from(sorted(all_settings())),
     st.text("019.,_-eEdMGiB =:/[\0\u0665~", max_size=8),
 )
 def test_no_value_crashes(name, text):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.formats import format_value
 from revstore_member.server.config.load import RESERVED_VARIABLES, load_config
 from revstore_member.server.config.profiles import PROFILES
@@ -45,7 +45,7 @@ def test_profile_values_are_documented(name: str) -> None:
     """Each profile setting has a row with its value and a reason."""
     table = section("configuration.md", name)
     for setting, value in PROFILES[name].settings.items():
-        text = format_value(SETTINGS[setting].syntax, value)
+        text = format_value(all_settings()[setting].syntax, value)
         assert f"| `{setting}` | `{text}` | " in table
     for (kind, plugin), options in PROFILES[name].options.items():
         for option in options:

@@ -13,10 +13,9 @@ from pathlib import Path
 import pytest
 
 from revstore_member.server.config import unsupported
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.config.formats import Format, parse_value
 from revstore_member.server.config.load import ConfigProblems, load_config
-from revstore_member.server.config.parser import KNOWN_FLAGS
 from tests.support.config import load
 from tests.support.etcd import needs_tools, tool
 from tests.support.process import run_command
@@ -90,13 +89,13 @@ def problems(name: str, value: str) -> str:
 def test_all_etcd_flags_are_known() -> None:
     """No etcd 3.6 or 3.7 flag is reported as unknown."""
     assert len(FLAGS) > 100
-    assert sorted({*FLAGS, *FLAGS_3_6} - {*KNOWN_FLAGS}) == []
+    assert sorted({*FLAGS, *FLAGS_3_6} - {*known_flags()}) == []
 
 
 def test_flag_tables_are_disjoint() -> None:
     """Each name is a setting, an ignored flag, an old flag or a command flag."""
-    assert len(KNOWN_FLAGS) == len(set(KNOWN_FLAGS))
-    assert {*unsupported.RENAMED.values()} <= {*SETTINGS, *unsupported.FLAGS}
+    assert len(known_flags()) == len(set(known_flags()))
+    assert {*unsupported.RENAMED.values()} <= {*all_settings(), *unsupported.FLAGS}
     assert {*unsupported.GATED.values()} <= {*unsupported.GATES}
 
 
@@ -112,15 +111,15 @@ def test_accepts_values_etcd_accepts(name: str) -> None:
     assert [*unexpected] == REJECTED_ONLY_BY_REVSTORE.get(name, []), unexpected
 
 
-@pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
+@pytest.mark.parametrize("name", sorted({*FLAGS} & {*all_settings()}))
 def test_rejects_values_etcd_rejects(name: str) -> None:
     """A value of the wrong type is rejected as in etcd."""
-    if SETTINGS[name].syntax in (Format.TEXT, Format.NAME, Format.LIST):
+    if all_settings()[name].syntax in (Format.TEXT, Format.NAME, Format.LIST):
         return
     rejected = [value for value in VALUES if value not in FLAGS[name][1]]
     if name == "enable-log-rotation":
         rejected = ["10s"]  # As in etcd, startup also requires a log file.
-    friendlier = ACCEPTED_ONLY_BY_REVSTORE.get(SETTINGS[name].syntax, [])
+    friendlier = ACCEPTED_ONLY_BY_REVSTORE.get(all_settings()[name].syntax, [])
     accepted = [value for value in rejected if not problems(name, value)]
     assert [value for value in accepted if value not in friendlier] == []
 
@@ -141,7 +140,7 @@ def test_ignored_flags_are_reported(name: str) -> None:
         assert warning == f"flag --{name}: {name} has no effect: {flag.reason}"
 
 
-@pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
+@pytest.mark.parametrize("name", sorted({*FLAGS} & {*all_settings()}))
 def test_defaults_match_etcd(name: str) -> None:
     """Settings have etcd's defaults, apart from the documented exceptions."""
     exceptions = {
@@ -153,7 +152,7 @@ def test_defaults_match_etcd(name: str) -> None:
         "log-rotation-config-json",
         "watch-progress-notify-interval",
     }
-    setting, (default, _) = SETTINGS[name], FLAGS[name]
+    setting, (default, _) = all_settings()[name], FLAGS[name]
     if name in exceptions:
         return
     if name == "auto-compaction-retention":
@@ -205,4 +204,4 @@ def test_table_is_complete() -> None:
     usage = run_command(tool("etcd"), "--help")
     names = {*re.findall(r"^  --([a-z0-9-]+)", usage, re.MULTILINE)}
     assert len(names) > 100
-    assert sorted(names - {*KNOWN_FLAGS}) == []
+    assert sorted(names - {*known_flags()}) == []

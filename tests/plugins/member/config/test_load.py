@@ -13,7 +13,7 @@ from revstore_percall.plugin import revstore_register_transport
 
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin import OptionText, PluginManager
-from revstore_member.server.config.flags import SETTINGS
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.formats import Format, format_value, parse_value
 from revstore_member.server.config.load import ConfigProblems
 from revstore_member.server.config.parser import parse_flags
@@ -51,7 +51,7 @@ def toml(path: Path, text: str) -> Path:
     return file
 
 
-@pytest.mark.parametrize("setting", SETTINGS.values(), ids=SETTINGS)
+@pytest.mark.parametrize("setting", all_settings().values(), ids=all_settings())
 def test_defaults_round_trip_as_flags(setting: Any) -> None:
     """Each documented default parses to the actual default."""
     if setting.syntax is not Format.RETENTION:
@@ -141,7 +141,7 @@ def test_defaults_are_valid() -> None:
     loaded = load()
     assert loaded.warnings == []
     assert loaded.config.initial_cluster == {"default": ("http://localhost:2380",)}
-    assert set(loaded.origins) == set(SETTINGS)
+    assert set(loaded.origins) == set(all_settings())
 
 
 def test_advertised_urls_default_to_listen_urls() -> None:
@@ -413,11 +413,14 @@ def test_profiles_are_valid_and_overridable(name: str) -> None:
     profile = PROFILES[name]
     loaded = load(f"--profile={name}")
     for setting, value in profile.settings.items():
-        text = format_value(SETTINGS[setting].syntax, value)
-        assert parse_value(SETTINGS[setting].syntax, text) == value
+        text = format_value(all_settings()[setting].syntax, value)
+        assert parse_value(all_settings()[setting].syntax, text) == value
         explicit = load(f"--{setting}={text}")
         assert loaded.config.get(setting) == explicit.config.get(setting)
-        assert value != SETTINGS[setting].default or setting in ("backend", "consensus")
+        assert value != all_settings()[setting].default or setting in (
+            "backend",
+            "consensus",
+        )
     assert load(f"--profile={name}", "--backend=memory").config.backend == "memory"
     assert load(f"--profile={name.upper()}").config == loaded.config
 
@@ -440,7 +443,7 @@ def test_profile_options_apply_only_to_their_plugin() -> None:
 
 def test_profile_choices_match_profiles() -> None:
     """The setting accepts exactly the existing profiles."""
-    assert set(SETTINGS["profile"].choices) == {"", *PROFILES}
+    assert set(all_settings()["profile"].choices) == {"", *PROFILES}
 
 
 def test_debug_flag_sets_the_log_level() -> None:
@@ -451,7 +454,7 @@ def test_debug_flag_sets_the_log_level() -> None:
 
 def test_default_rotation_matches_etcd() -> None:
     """The default for log-rotation-config-json is a JSON object with etcd's keys."""
-    keys = json.loads(SETTINGS["log-rotation-config-json"].default)
+    keys = json.loads(all_settings()["log-rotation-config-json"].default)
     assert set(keys) == {"maxsize", "maxage", "maxbackups", "localtime", "compress"}
 
 

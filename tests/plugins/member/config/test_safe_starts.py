@@ -7,12 +7,12 @@ import pytest
 
 from revstore import redaction
 from revstore.errors import ConfigError, UsageError
-from revstore_member.server.config.flags import SECRETS, SETTINGS
-from revstore_member.server.config.parser import KNOWN_FLAGS
+from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.server import explicit_settings
 from tests.support.cli import cli
 from tests.support.config import load
 
+SECRETS = [name for name, setting in all_settings().items() if setting.is_secret]
 __all__ = ["cli"]
 
 SECRET = "Zq81xSecret"
@@ -69,7 +69,7 @@ def service_links(service, address, protocol):
 @pytest.mark.parametrize("prefix", ["ETCD", "REVSTORE", "REVSTORE_SET", "ECTD"])
 def test_services_of_any_name_change_nothing(prefix):
     """A Service may be named after any flag or plugin, or a part of its name."""
-    parts = [name.split("-") for name in (*KNOWN_FLAGS, "archive-key-file", "lmdb")]
+    parts = [name.split("-") for name in (*known_flags(), "archive-key-file", "lmdb")]
     names = {"-".join(words[: n + 1]) for words in parts for n in range(len(words))}
     environ = service_links(prefix, "fd00::1", "sctp")
     for name in names:
@@ -100,7 +100,7 @@ def shown(**sources):
 def test_no_setting_shows_a_password(tmp_path, user):
     """A URL with one is refused or redacted, from a variable and from either file."""
     url = f"http://{user}:{SECRET}@127.0.0.1:2379"
-    for name in SETTINGS:
+    for name in all_settings():
         (tmp_path / "a.toml").write_text(f'[server]\n{name} = ["{url}"]')
         (tmp_path / "a.yaml").write_text(f"{name}: {url}")
         texts = [shown(file=tmp_path / file) for file in ("a.toml", "a.yaml")]

@@ -8,8 +8,8 @@ import pytest
 
 from revstore.errors import ConfigError
 from revstore_member.server.config import setting
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.etcd_file import SECTIONS
-from revstore_member.server.config.flags import RESTRICTIONS, SETTINGS
 from revstore_member.server.config.load import load_config
 
 TLS = {
@@ -21,9 +21,14 @@ TLS = {
         for name in ("cert", "key", "trusted-ca")
     },
 }
-LISTS = [name for name in RESTRICTIONS if SETTINGS[name].syntax.is_list]
+RESTRICTIONS = [name for name, each in all_settings().items() if each.is_restriction]
+LISTS = [name for name in RESTRICTIONS if all_settings()[name].syntax.is_list]
 COMMON_NAMES = [name for name in LISTS if name.endswith("-cn")]
-SECURITY = [name for name in SETTINGS if SETTINGS[name].group == setting.SECURITY.title]
+SECURITY = [
+    name
+    for name in all_settings()
+    if all_settings()[name].group == setting.SECURITY.title
+]
 FILES = ["toml", "yaml"]
 SOURCES = ["flag", "variable", *FILES]
 VALID = {"cipher-suites": "TLS_RSA_WITH_AES_128_CBC_SHA", "tls-min-version": "TLS1.3"}

@@ -14,8 +14,8 @@ from revstore.errors import ConfigError, UsageError
 from revstore.plugin.options import OptionText, convert_options
 from revstore_library.client.endpoints import parse_endpoints
 from revstore_library.embedded.settings import make_settings
+from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.builder import ConfigBuilder
-from revstore_member.server.config.flags import SETTINGS
 from revstore_member.server.config.formats import Format, convert_toml, parse_value
 from revstore_member.server.config.load import load_config
 from revstore_net.addresses import parse_url
@@ -23,7 +23,7 @@ from tests.support.process import run_command
 from tests.support.repository import REPOSITORY
 
 PATH_SETTINGS = [
-    name for name, setting in SETTINGS.items() if setting.format is Format.PATH
+    name for name, setting in all_settings().items() if setting.format is Format.PATH
 ]
 
 
@@ -75,20 +75,22 @@ def test_deleted_working_directory(
 def test_path_settings_are_declared_as_paths() -> None:
     """A setting has Format.PATH if and only if its name suggests a path."""
     suffixes = ("-dir", "-file", "-cert", "-key", "-cacert", "audit-log")
-    named = [name for name in SETTINGS if name.endswith(suffixes)]
+    named = [name for name in all_settings() if name.endswith(suffixes)]
     assert named == PATH_SETTINGS
 
 
 @pytest.mark.parametrize("name", PATH_SETTINGS)
 def test_server_settings(tmp_path: Path, name: str) -> None:
     """Paths are made absolute, whether from a flag, a variable, TOML or YAML."""
-    config = ConfigBuilder()
+    config = ConfigBuilder(all_settings())
     for parse in (parse_value, convert_toml):
         config.add(name, "some/file", "here", parse)
         assert config[name] == str(tmp_path / "some" / "file")
         config.add(name, "", "here", parse)
         assert config[name] == ""
-    config = ConfigBuilder()  # Emptying a security setting was a problem of its own.
+    config = ConfigBuilder(
+        all_settings()
+    )  # Emptying a security setting was a problem of its own.
     config.add(name, "a\0b", "here")
     assert "contains a NUL character" in config.problems[0]
 

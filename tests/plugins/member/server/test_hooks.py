@@ -20,7 +20,7 @@ from revstore_member.api.service import build_table
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.server.features import Features
 from tests.support.members.nodes import make_urls, open_alone, open_node, put
-from tests.support.process import REVSTORE
+from tests.support.process import REVSTORE, run_command
 from tests.support.repository import REPOSITORY
 from tests.support.server import start_server
 
@@ -36,7 +36,7 @@ def environment(tmp_path, code):
 
 
 def without(tmp_path, *features):
-    packages = [FEATURES[name].partition(".")[0] for name in features]
+    packages = [FEATURES[name].rpartition(".")[0] for name in features]
     return environment(
         tmp_path, f"import sys; sys.modules |= dict.fromkeys({packages})"
     )
@@ -89,7 +89,7 @@ def test_missing_safety_check_stops_the_start(tmp_path, feature):
 
 
 def test_new_feature_needs_no_edit_to_the_member(tmp_path):
-    """The contributors' example works; its flag is also a variable."""
+    """The contributors' example works; its flag is also a variable, and is checked."""
     guide = (
         (REPOSITORY / "CONTRIBUTING.md").read_text().partition("### Add a feature")[2]
     )
@@ -101,6 +101,24 @@ def test_new_feature_needs_no_edit_to_the_member(tmp_path):
     with start_server("lmdb", tmp_path / "data", env=env) as server:
         assert fetch(server, "/greeting") == "good day"
         assert "\nrevstore_greetings_total 1.0\n" in fetch(server, "/metrics")
+    command = [REVSTORE, "config", "show", "--greeting="]
+    result = subprocess.run(
+        command, env=env, capture_output=True, text=True, timeout=60
+    )
+    assert "flag --greeting: greeting must not be empty" in result.stderr
+
+
+def test_importing_the_server_loads_no_feature():
+    """So a feature's ``plugin.py`` can import any of the server's modules."""
+    code = (
+        "import importlib, pkgutil, sys, revstore_member.server as server\n"
+        "for module in pkgutil.walk_packages(server.__path__, f'{server.__name__}.'):\n"
+        "    importlib.import_module(module.name)\n"
+        "print(*sys.modules)"
+    )
+    loaded = run_command(sys.executable, "-c", code).split()
+    assert "revstore_member.server.config.load" in loaded
+    assert "revstore_features" not in loaded
 
 
 @pytest.mark.parametrize(
