@@ -39,8 +39,8 @@ from revstore_features.activity.reports import (
 )
 from revstore_features.activity.slow_log import SlowLog
 from revstore_member.replica.components import Component
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
-from revstore_member.replica.shared_state import ReplicaView
 from revstore_member.state.watch.watcher import Watcher, WatcherState
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ _LAGGING = (WatcherState.BLOCKED, WatcherState.BEHIND)
 class Activity(Component):
     """Observes the calls of a member's clients."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.slow_log = SlowLog(replica)
         self.meters: dict[str, Meter] = {}

@@ -18,7 +18,7 @@ from revstore_member.api.recording.samples import (
     key_facts,
     store_facts,
 )
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 
 LOG = logs.get(__name__)
 
@@ -34,7 +34,7 @@ UNMODELED = ("/v3lockpb.", "/v3electionpb.")
 class WorkloadSampler:
     """Collects samples for each recording viewer, from one poll to the next."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._describer = Describer()
         self._undescribed: deque[tuple[Finished, bytes, float]] = deque()

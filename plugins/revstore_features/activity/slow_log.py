@@ -16,9 +16,9 @@ from revstore.common.durations import format_seconds
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import read_varint
 from revstore_features.activity.finished import Finished, key_ranges
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import request_text
 from revstore_member.replica.serving.slow_requests import expected_duration
-from revstore_member.replica.shared_state import ReplicaView
 
 LOG = logs.get(__name__)
 
@@ -34,7 +34,7 @@ EDGE_BYTES = 128
 class SlowLog:
     """A member's log of slow calls."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._budget = logs.LineBudget()
         self._held: dict[str, tuple[Finished, bytes, float]] = {}

@@ -50,7 +50,7 @@ from revstore_features.audit.records import (
 )
 from revstore_features.audit.writer import AuditWriter
 from revstore_member.replica.components import Component, Revocation
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 from revstore_member.state.auth.store import certificate_name
 
 LOG = logs.get(__name__)
@@ -68,7 +68,7 @@ _WAIT = object()
 class Auditor(Component):
     """Passes the outcome of each write to the audit log."""
 
-    def __init__(self, replica: ReplicaView, writer: AuditWriter) -> None:
+    def __init__(self, replica: Replica, writer: AuditWriter) -> None:
         self._replica = replica
         self.writer = writer
         self._backlog: deque[tuple[Steps[None], int]] = deque()

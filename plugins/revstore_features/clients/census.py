@@ -40,8 +40,8 @@ from revstore_member.api.lease import KeepAliveHandler
 from revstore_member.api.messages import on_success
 from revstore_member.api.procedures import NESTED
 from revstore_member.replica.components import Component
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
-from revstore_member.replica.shared_state import ReplicaView
 
 if TYPE_CHECKING:
     from revstore_features.clients.listing import Listing
@@ -65,7 +65,7 @@ class Census(Component):
     """Serves operators' questions about a member's clients."""
 
     def __init__(
-        self, replica: ReplicaView, registry: ClientRegistry, limiter: Limiter
+        self, replica: Replica, registry: ClientRegistry, limiter: Limiter
     ) -> None:
         self._replica = replica
         self._registry = registry

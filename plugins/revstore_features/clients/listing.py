@@ -27,8 +27,8 @@ from revstore_features.clients.reports import (
     MemberConnections,
 )
 from revstore_member.api.lease import KeepAliveHandler
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
-from revstore_member.replica.shared_state import ReplicaView
 from revstore_member.state.auth.store import certificate_name
 
 ITEMS_PER_STEP = 64
@@ -41,7 +41,7 @@ class Listing:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        replica: Replica,
         registry: ClientRegistry,
         limiter: Limiter,
         request: ListConnections,

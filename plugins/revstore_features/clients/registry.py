@@ -20,7 +20,7 @@ from revstore.interfaces.transport import (
 from revstore_member.api.lease import KeepAliveHandler
 from revstore_member.api.watch import WATCH, WatchHandler
 from revstore_member.replica.components import Component
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 
@@ -73,7 +73,7 @@ class OpenWatch(StreamHandler):
 class ClientRegistry(Component):
     """Records streams as they open, and asks the listeners for their connections."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._servers: list[ClientServer] = []
         # A service can end its stream without a callback, but then drops its handler.

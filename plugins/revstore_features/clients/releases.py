@@ -26,7 +26,7 @@ from revstore.proto.v3election_pb2 import ResignRequest
 from revstore.proto.v3lock_pb2 import UnlockRequest
 from revstore_features.clients.costs import TXN
 from revstore_member.replica.components import Revocation
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 from revstore_member.state.auth.info import AuthInfo
 
 UNLOCK = "/v3lockpb.Lock/Unlock"
@@ -114,7 +114,7 @@ def _finishes_job(txn: TxnRequest) -> bool:
 class Releases:
     """Decides which releases pass although their client is over its limit."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._passes: dict[_Hold, Counter[str]] = {}
         """By user, so that one user cannot use up the passes of the holder."""

@@ -42,8 +42,8 @@ from revstore_features.security.repeats import RepeatedWarnings
 from revstore_member.api.auth import SERVICE
 from revstore_member.api.messages import message_types
 from revstore_member.replica.components import Component
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show, show_name
-from revstore_member.replica.shared_state import ReplicaView
 from revstore_member.state.auth.denial import DenialError
 from revstore_member.state.auth.store import CERTIFICATE_NAME
 from revstore_member.state.requests import parse
@@ -61,7 +61,7 @@ _IN_DOUBT = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTE
 class SecurityLog(Component):
     """Observes logins, changes of access, operations, and calls that are refused."""
 
-    def __init__(self, replica: ReplicaView) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._auth = replica.auth
         self._refused = RepeatedWarnings()
         self._in_doubt = RepeatedWarnings()

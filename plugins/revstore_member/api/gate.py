@@ -228,22 +228,33 @@ def guard(
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
 
 
-def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
-    """Return True if a call can be neither rejected nor deferred."""
-    return (
-        replica.leader != 0
-        and not replica.stopped
-        and not replica.is_learner
-        and not replica.outvoted
-        and _supports_v3(replica.cluster.version)
-        and metadata.get("client-api-version", "").isascii()
-        and not (replica.multi_member and _token_is_ahead(replica, metadata))
-    )
+def _make_routine_check(replica: Replica) -> Callable[[Mapping[str, str]], bool]:
+    """Every call runs the check, so it reads the state without ``Replica``'s properties."""
+    view = replica.view
+    lifecycle = replica.lifecycle
+    members = replica.member_summary
+    cluster = replica.cluster
+
+    def is_routine(metadata: Mapping[str, str]) -> bool:
+        """Return True if a call can be neither rejected nor deferred."""
+        return (
+            view.leader != 0
+            and not lifecycle.stopped
+            and not members.is_learner
+            and not replica.outvoted
+            and _supports_v3(cluster.version)
+            and metadata.get("client-api-version", "").isascii()
+            and not (replica.multi_member and _token_is_ahead(replica, metadata))
+        )
+
+    return is_routine
 
 
 def _guard_batch(target: Target, replica: Replica) -> BatchFunction:
+    is_routine = _make_routine_check(replica)
+
     def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        return _is_routine(replica, calls.metadata()) and target.batch(calls, messages)
+        return is_routine(calls.metadata()) and target.batch(calls, messages)
 
     return guarded
 
@@ -251,9 +262,11 @@ def _guard_batch(target: Target, replica: Replica) -> BatchFunction:
 def _guard_unary(
     path: str, target: Target, replica: Replica, wait: LeaderWait, serves_learners: bool
 ) -> UnaryFunction:
+    is_routine = _make_routine_check(replica)
+
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
-        if _is_routine(replica, metadata):
+        if is_routine(metadata):
             target.unary(call, message)
             return
         allow_learner = serves_learners or (path == RANGE and _is_serializable(message))
@@ -294,9 +307,11 @@ def _guard_stream(
     wait: LeaderWait,
     serves_learners: bool,
 ) -> StreamFunction:
+    is_routine = _make_routine_check(replica)
+
     def guarded(stream: Stream, may_wait: bool = True) -> StreamHandler:
         metadata = stream.metadata()
-        if "hasleader" not in metadata and _is_routine(replica, metadata):
+        if "hasleader" not in metadata and is_routine(metadata):
             return target.stream(stream)
         rejection = _rejection(replica, metadata, serves_learners)
         rejection = rejection or _outvoted_rejection(replica, path, is_read=True)

@@ -82,6 +82,7 @@ class Reader:
         polls = replica.mode.polls_after_reads
         self._busy_wait = BusyWait(replica.shell) if polls else None
         self._now = replica.clock.now
+        self._members = replica.member_summary
         self._used_s = 0.0
         """The time spent in reads since this last let the loop go on."""
         self._postponed: deque[Callable[[], None]] = deque()
@@ -97,7 +98,7 @@ class Reader:
         else:
             self.replica.read(partial(self._serve, call, request, info))
         # With other members, the response comes later, and they may need this CPU.
-        if busy_wait and self.replica.is_only_member:
+        if busy_wait and self._members.is_only_member:
             busy_wait.on_response()
 
     def maybe_submit_all(

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.alarm_names import alarm_name
 from revstore.errors import ApiError, InvariantViolation, RevstoreError, StorageError
 from revstore.interfaces.consensus import (
     Message,
@@ -33,14 +34,17 @@ from revstore.interfaces.consensus import (
     Role,
     Snapshot,
 )
+from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 from revstore_member.replica.cluster.corruption import Corruption
 from revstore_member.replica.cluster.forks import Forks
 from revstore_member.replica.cluster.leadership import Leadership
+from revstore_member.replica.cluster.link_ages import LinkAges
 from revstore_member.replica.cluster.membership import (
     MEMBERSHIP_IS_AUTOMATIC,
     Membership,
 )
 from revstore_member.replica.cluster.recoveries import RecoveryRecord
+from revstore_member.replica.cluster.removal import Removal
 from revstore_member.replica.components import Component
 from revstore_member.replica.damage.rebuild import (
     VOTE_TYPES,
@@ -73,6 +77,7 @@ from revstore_member.state.requests import (
     MemberChange,
     OnFinished,
     OnSnapshot,
+    ReplicaStatus,
 )
 
 LOG = logs.get(__name__)
@@ -112,26 +117,153 @@ class Replica(ReplicaView):
             admits=self.connectivity.may_call,
             on_storage_error=self.fail,
         )
-        self.reads = Reads(self, request_id_seed)
-        self.proposer = Proposer(self, self.log_appender, request_id_seed)
-        self.leadership = Leadership(self)
-        self.snapshots = Snapshots(self, parts.inbox, self.receive, self.open_snapshot)
+        self.leadership = Leadership(
+            settings=self.settings,
+            member_id=self.member_id,
+            shell=self.shell,
+            consensus=self.consensus,
+            view=self.view,
+            connectivity=self.connectivity,
+            events=self.events,
+        )
+        self.reads = Reads(
+            settings=self.settings,
+            member_id=self.member_id,
+            shell=self.shell,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            members=self.member_summary,
+            is_changing_leader=self.leadership.is_changing_leader,
+            seed=request_id_seed,
+        )
+        self.proposer = Proposer(
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            consensus=self.consensus,
+            auth=self.auth,
+            log_appender=self.log_appender,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            members=self.member_summary,
+            is_changing_leader=self.leadership.is_changing_leader,
+            seed=request_id_seed,
+        )
+        self.snapshots = Snapshots(
+            settings=self.settings,
+            member_id=self.member_id,
+            cluster_id=self.cluster_id,
+            shell=self.shell,
+            consensus=self.consensus,
+            wal=self.wal,
+            store=self.store,
+            inbox=parts.inbox,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            divergence=lambda: self.outvoted,
+            links_codec=self.connectivity.snapshot_codec,
+            open_reader=self.open_snapshot,
+            receive=self.receive,
+            pump=self.pump,
+            reload_state=self._reload_state,
+        )
         self.listeners = Listeners(self, self.snapshots.purgeable)
-        purgeable = self.listeners.purgeable
-        self.flusher = Flusher(self, self.log_appender, purgeable, self._on_flushed)
+        self.flusher = Flusher(
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            scheduler=self.scheduler,
+            store=self.store,
+            wal=self.wal,
+            cluster=self.cluster,
+            log_appender=self.log_appender,
+            lifecycle=self.lifecycle,
+            purgeable=self.listeners.purgeable,
+            after_flush=self._on_flushed,
+            fail=self.fail,
+        )
         self.space = Space(self, self.proposer, self.flusher)
-        self.compaction = Compaction(self, self.proposer, self.flusher)
+        self.compaction = Compaction(
+            settings=self.settings,
+            clock=self.clock,
+            wall_now=self.wall_now,
+            make_chore=self.make_chore,
+            store=self.store,
+            view=self.view,
+            proposer=self.proposer,
+            flusher=self.flusher,
+        )
         self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
-        self.watches = WatchBudget(self)
+        self.watches = WatchBudget(
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            scheduler=self.scheduler,
+            make_chore=self.make_chore,
+            store=self.store,
+            hub=self.hub,
+        )
         self.hub.work_added.add(self.watches.start)
+        removal = Removal(
+            settings=self.settings,
+            member_id=self.member_id,
+            clock=self.clock,
+            store=self.store,
+            cluster=self.cluster,
+            consensus=self.consensus,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            stop=self.stop,
+        )
+        link_ages = LinkAges(
+            settings=self.settings,
+            member_id=self.member_id,
+            clock=self.clock,
+            members=self.member_summary,
+            connectivity=self.connectivity,
+        )
         self.membership = Membership(
-            self, self.flusher.sync_soon, self.update_membership
+            settings=self.settings,
+            member_id=self.member_id,
+            shell=self.shell,
+            wall_now=self.wall_now,
+            cluster=self.cluster,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            connectivity=self.connectivity,
+            removal=removal,
+            link_ages=link_ages,
+            sync_soon=self.flusher.sync_soon,
+            on_changed=self.update_membership,
         )
         self.forwarding = Forwarding(
             self, self.calls, self.reads, self.leases, self.membership
         )
-        self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
-        self.forks = Forks(self)
+        self.corruption = Corruption(
+            settings=self.settings,
+            member_id=self.member_id,
+            shell=self.shell,
+            store=self.store,
+            cluster=self.cluster,
+            alarms=self.alarms,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            calls=self.calls,
+            proposer=self.proposer,
+            reads=self.reads,
+            long_reads=self.long_reads,
+            fail=self.fail,
+        )
+        is_forced = self.settings.force_new_cluster and not self.has_external_log
+        self.forks = Forks(
+            self.cluster, self.progress, self.wal.last_index() if is_forced else 0
+        )
         self.rebuild = Rebuild(
             settings=settings,
             member_id=member_id,
@@ -161,21 +293,54 @@ class Replica(ReplicaView):
             calls=self.calls,
             proposer=self.proposer,
         )
-        self.scrubber = Scrubber(self)
+        self.scrubber = Scrubber(
+            settings=self.settings,
+            clock=self.clock,
+            wall_now=self.wall_now,
+            make_chore=self.make_chore,
+            store=self.store,
+            wal=self.wal,
+            lifecycle=self.lifecycle,
+            progress=self.progress,
+        )
         self.store.backend.damage_found.add(lambda error: shell.wake())
         self.applier = Applier(
-            self,
-            self.machine,
-            self.proposer.pending,
-            self.membership,
-            self.long_reads,
-            self.watches,
-            self.flusher.priority,
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            make_chore=self.make_chore,
+            store=self.store,
+            hub=self.hub,
+            lessor=self.lessor,
+            machine=self.machine,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            pending=self.proposer.pending,
+            membership=self.membership,
+            long_reads=self.long_reads,
+            watches=self.watches,
+            flush_priority=self.flusher.priority,
+            fail=self.fail,
         )
         self.stalls = Stalls(
-            self, self.log_appender, self.flusher, self.applier, self.leadership
+            settings=self.settings,
+            store=self.store,
+            lessor=self.lessor,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            divergence=lambda: self.outvoted,
+            log_appender=self.log_appender,
+            flusher=self.flusher,
+            applier=self.applier,
+            leadership=self.leadership,
         )
-        self.slow_requests = SlowRequestLogger(self, self.proposer.pending, self.reads)
+        self.slow_requests = SlowRequestLogger(
+            self.settings, self.view, self.cluster, self.proposer.pending, self.reads
+        )
         self.recovery_record = RecoveryRecord(
             store=self.store,
             cluster=self.cluster,
@@ -198,6 +363,7 @@ class Replica(ReplicaView):
         self.defragment = self.space.defragment
         self.forward_to_leader = self.forwarding.forward
         self.transfer_leader = self.membership.transfer
+        self.is_changing_leader = self.leadership.is_changing_leader
         self.schedule = self.shell.schedule
         self.run_in_thread = self.shell.run_in_thread
 
@@ -234,6 +400,42 @@ class Replica(ReplicaView):
         if self.may_be_copy:
             self.may_be_copy = False
             self.update_membership()
+
+    # ----- state
+
+    @property
+    def removed(self) -> bool:
+        """True if this member was removed from its cluster, or a peer says so."""
+        return self.membership.removal.is_removed
+
+    @property
+    def stall(self) -> str:
+        """Describes the storage work that makes no progress, if any."""
+        return self.stalls.description
+
+    def status(self) -> ReplicaStatus:
+        """Return the state that ``Maintenance.Status`` reports."""
+        problems = [] if self.leader else [errors.NO_LEADER.message]
+        problems += [f"revstore: {self.stall}"] if self.stall else []
+        problems += [f"revstore: {self.outvoted}"] if self.outvoted else []
+        problems += [
+            f"memberID:{alarm.memberID} alarm:{alarm_name(alarm.alarm)} "
+            for alarm in self.alarms.members()
+        ]
+        return ReplicaStatus(
+            version=ETCD_API_VERSION,
+            db_size=self.store.size_bytes,
+            db_size_in_use=self.store.size_in_use_bytes,
+            leader=self.leader,
+            raft_index=self.commit,
+            raft_term=self.term,
+            raft_applied_index=self.applied,
+            errors=tuple(problems),
+            is_learner=self.is_learner,
+            storage_version=CLUSTER_VERSION,
+            quota=self.quota_bytes,
+            downgrade_target=self.cluster.downgrade_target(),
+        )
 
     # ----- requests
 
@@ -470,6 +672,14 @@ class Replica(ReplicaView):
 
         self.snapshots.install(snapshot, on_installed)
 
+    def _reload_state(self) -> None:
+        """Reload all state that is derived from the store. Raises: StorageError."""
+        self.hub.resync()
+        self.lessor.reload()
+        self.auth.reload()
+        self.alarms.reload()
+        self.cluster.reload()
+
     def _set_term(self, term: int) -> None:
         if term != self.view.term:
             self.view.term = term
@@ -514,6 +724,7 @@ class Replica(ReplicaView):
 
     def _tick(self, now: float) -> None:
         self.reads.before_tick(now)
+        self.log_appender.tick()
         self.stalls.tick(now)
         self.rebuild.tick()
         if not self.rebuild.active:  # Without ticks, consensus never campaigns.
@@ -549,7 +760,7 @@ class Replica(ReplicaView):
         self.member_summary.is_learner = self.member_id in cluster.learners()
         self.member_summary.member_ids = [member.ID for member in cluster.members()]
         self.member_summary.is_only_member = len(self.member_summary.member_ids) < 2
-        self.flusher.stagger()
+        self.flusher.stagger(self.member_id, self.member_summary.member_ids)
         if self.connectivity.links is not None:
             self.connectivity.links.update_links()
         self.events.members_changed.notify()

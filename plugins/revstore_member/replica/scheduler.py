@@ -89,6 +89,12 @@ class Task:
         self.start()
 
 
+class MakeChore(Protocol):
+    """The signature of ``Replica.make_chore``."""
+
+    def __call__(self, step: Step, *, is_patient: bool = False) -> Task: ...
+
+
 class Scheduler:
     """Runs a member's tasks; see the invariants above."""
 

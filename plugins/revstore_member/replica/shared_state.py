@@ -6,8 +6,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from revstore import errors
-from revstore.common.alarm_names import alarm_name
 from revstore.common.steps import Job
 from revstore.errors import CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
@@ -16,7 +14,7 @@ from revstore.interfaces.transport import Stream
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
+from revstore.version import CLUSTER_VERSION
 from revstore_member.replica.components import Components, Events
 from revstore_member.replica.member_state import (
     ApplyProgress,
@@ -38,7 +36,6 @@ from revstore_member.state.apply.entries import decode_log_id
 from revstore_member.state.auth.store import AuthStore
 from revstore_member.state.lease.lessor import Lessor
 from revstore_member.state.mvcc.store import Store
-from revstore_member.state.requests import ReplicaStatus
 from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.stream import WatchStream
 
@@ -109,16 +106,10 @@ class ReplicaView(ABC):
         self.view = ConsensusView(status.term, status.commit)
         self.progress = ApplyProgress(status.applied)
         self.member_summary = MemberSummary()
-        self.removed = False
-        """True if this member was removed from its cluster, or a peer says so."""
         self.may_be_copy = False
         """True while this member must not call its peers; see ``Replica.hold_links``."""
-        self.stall = ""
-        """Describes the storage work that makes no progress, if any; see ``stalls``."""
         self.outvoted = ""
         """Describes how the data differs from a majority's; see ``set_outvoted``."""
-        self.leader_changes_until = 0.0
-        """See ``is_changing_leader``."""
         self._headers = Headers(self.cluster_id, self.member_id)
         self._headers.set_term(self.term)
         self.watch_header: Callable[[int], bytes] = self._headers.for_watch
@@ -252,10 +243,6 @@ class ReplicaView(ABC):
         failure = self.failure
         return failure if isinstance(failure, CorruptionError | OutdatedError) else None
 
-    def is_changing_leader(self) -> bool:
-        """Return whether an election has just begun, so that requests should wait."""
-        return self.clock.now() < self.leader_changes_until
-
     def is_standalone(self) -> bool:
         """Return whether this member has no peers, either configured or stored."""
         settings = self.settings
@@ -291,27 +278,3 @@ class ReplicaView(ABC):
     def request_deadline(self) -> float:
         """Return the deadline for a request that starts now."""
         return self.clock.now() + self.settings.request_timeout_s
-
-    def status(self) -> ReplicaStatus:
-        """Return the state that ``Maintenance.Status`` reports."""
-        problems = [] if self.leader else [errors.NO_LEADER.message]
-        problems += [f"revstore: {self.stall}"] if self.stall else []
-        problems += [f"revstore: {self.outvoted}"] if self.outvoted else []
-        problems += [
-            f"memberID:{alarm.memberID} alarm:{alarm_name(alarm.alarm)} "
-            for alarm in self.alarms.members()
-        ]
-        return ReplicaStatus(
-            version=ETCD_API_VERSION,
-            db_size=self.store.size_bytes,
-            db_size_in_use=self.store.size_in_use_bytes,
-            leader=self.leader,
-            raft_index=self.commit,
-            raft_term=self.term,
-            raft_applied_index=self.applied,
-            errors=tuple(problems),
-            is_learner=self.is_learner,
-            storage_version=CLUSTER_VERSION,
-            quota=self.quota_bytes,
-            downgrade_target=self.cluster.downgrade_target(),
-        )

@@ -45,7 +45,7 @@ class Shell(Protocol):
 
 
 class GuardedShell:
-    """A shell as the replica's components see it.
+    """A shell as the replica's parts see it.
 
     Any callback may touch the storage. Its StorageError goes to ``fail``, instead of
     ending up in a loop that can only print it.
@@ -54,10 +54,8 @@ class GuardedShell:
     def __init__(self, shell: Shell, fail: Callable[[Exception], None]) -> None:
         self._shell, self._fail = shell, fail
         self.clock = shell.clock
-
-    def request_pump(self) -> None:
-        """See ``Shell``."""
-        self._shell.request_pump()
+        # Bound directly, because every request calls it.
+        self.request_pump = shell.request_pump
 
     def wake(self) -> None:
         """See ``Shell``."""

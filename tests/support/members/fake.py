@@ -96,6 +96,7 @@ class FakeMember(Closing):
             slow_request_s=inf, slow_apply_s=inf, election_timeout_s=1.0
         )
         self.shell = self
+        self.lifecycle = self.view = self.member_summary = self
         self.wall_now = self.clock.now
         self.member_id = MEMBER
         self.cluster_id = CLUSTER

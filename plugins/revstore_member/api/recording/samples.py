@@ -16,7 +16,7 @@ from revstore.errors import ApiError
 from revstore.proto import kv_pb2
 from revstore.types import Event
 from revstore_member.api.recording.effects import Effect
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.replica import Replica
 from revstore_member.state.mvcc.reads.key_count import count_keys
 
 BLOCK_BYTES = 4096
@@ -77,7 +77,7 @@ class MemberSamples(msgspec.Struct, kw_only=True):
     store: StoreFacts
 
 
-def store_facts(replica: ReplicaView) -> StoreFacts:
+def store_facts(replica: Replica) -> StoreFacts:
     return StoreFacts(
         revision=replica.store.revision,
         keys=count_keys(replica.store.layers) or 0,
@@ -87,7 +87,7 @@ def store_facts(replica: ReplicaView) -> StoreFacts:
     )
 
 
-def key_facts(replica: ReplicaView, key: bytes, revision: int) -> KeyFacts:
+def key_facts(replica: Replica, key: bytes, revision: int) -> KeyFacts:
     """Look up a key that was written at a revision. Raises: StorageError."""
     try:
         row = replica.store.get(key, revision)

@@ -30,11 +30,17 @@ from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.replica.cluster.blame import Blame, blame
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.peers.calls import PeerCalls
+from revstore_member.replica.serving.long_reads import LongReads
 from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.serving.reads import Reads
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.mvcc.checks.hashing import HashResult
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import OnResponse, Tag
 
 LOG = logs.get(__name__)
@@ -146,25 +152,51 @@ class Corruption:
     """Runs corruption checks and serves hash requests from peers."""
 
     def __init__(
-        self, replica: ReplicaView, calls: PeerCalls, proposer: Proposer, reads: Reads
+        self,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        shell: Shell,
+        store: Store,
+        cluster: ClusterState,
+        alarms: Alarms,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        calls: PeerCalls,
+        proposer: Proposer,
+        reads: Reads,
+        long_reads: LongReads,
+        fail: Callable[[Exception], None],
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._member_id = member_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._store = store
+        self._cluster = cluster
+        self._alarms = alarms
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
         self._calls = calls
         self._proposer = proposer
         self._reads = reads
+        self._long_reads = long_reads
+        self._fail = fail
         self._active_requests = 0
         self._checking = False
         self._checked_compaction = 0
         self.hashing_s = 0.0
         """The time that hashes have taken so far."""
-        now, settings = replica.clock.now(), replica.settings
+        now = shell.clock.now()
         self._check_at = now + settings.corrupt_check_s
         self._compaction_check_at = now + settings.compact_hash_check_s
         calls.serve(HASH_KV, self._serve_hash)
 
     def tick(self, now: float) -> None:
         """On the leader, start the next check that is due, unless one is running."""
-        replica, settings = self._replica, self._replica.settings
+        settings = self._settings
         if self._checking:
             return
         if settings.corrupt_check_s > 0 and now >= self._check_at:
@@ -175,19 +207,19 @@ class Corruption:
             check = self._check_compaction
         else:
             return
-        if replica.is_leader and len(replica.members()) > 1:
+        if self._view.is_leader and len(self._cluster.members()) > 1:
             self._checking = True
             self._reads.read(partial(self._after_read, check))
 
     def _after_read(self, action: Callable[[], None], error: ApiError | None) -> None:
-        if error is None and self._replica.is_leader:
+        if error is None and self._view.is_leader:
             action()
         else:
             self._checking = False
 
     def check(self) -> None:
         """Compare all members at the leader's current revision."""
-        store = self._replica.store
+        store = self._store
 
         def on_compared(result: ComparisonResult | None) -> None:
             if result is None:
@@ -216,7 +248,7 @@ class Corruption:
                 self.raise_alarms(result.corrupt_members(), result.log_fields())
                 LOG.info("finished compaction hash check", **result.log_fields())
 
-        for stored in self._replica.store.compaction_hashes():
+        for stored in self._store.compaction_hashes():
             if stored.hash_revision > self._checked_compaction:
                 self._compare(stored.hash_revision, on_compared, compaction=True)
                 return
@@ -229,9 +261,7 @@ class Corruption:
             if isinstance(outcome, ApiError):
                 LOG.warn("failed to raise the CORRUPT alarm", error=outcome.message)
 
-        already_raised = {
-            row.memberID for row in self._replica.alarms.members(rpc_pb2.CORRUPT)
-        }
+        already_raised = {row.memberID for row in self._alarms.members(rpc_pb2.CORRUPT)}
         for member in sorted(corrupt - already_raised):
             LOG.error("found hash mismatch", corrupt=f"{member:x}", **fields)
             alarm = rpc_pb2.AlarmRequest(
@@ -264,30 +294,31 @@ class Corruption:
                 "data directory and add it again"
             )
 
-        self._compare(self._replica.store.revision, on_compared)
+        self._compare(self._store.revision, on_compared)
 
     def _compare(
         self, revision: int, done: OnCompared, *, compaction: bool = False
     ) -> None:
-        replica = self._replica
-        request = HashRequest(revision, replica.applied, compaction)
-        self.collect_hashes(request, [member.ID for member in replica.members()], done)
+        request = HashRequest(revision, self._progress.applied, compaction)
+        self.collect_hashes(
+            request, [member.ID for member in self._cluster.members()], done
+        )
 
     def collect_hashes(
         self, request: HashRequest, members: Collection[int], done: OnCompared
     ) -> None:
         """Hash the data here and on the given members."""
-        replica = self._replica
-        started_at, local_id = replica.clock.now(), replica.member_id
-        cluster_size = len(replica.members())
-        voters = replica.voter_ids()
+        started_at, local_id = self._clock.now(), self._member_id
+        listed = self._cluster.members()
+        cluster_size = len(listed)
+        voters = {each.ID for each in listed if not each.raft_attributes.is_learner}
         waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
         unreadable: set[int] = set()
 
         def on_finished(member: int) -> None:
             waiting.remove(member)
-            if not waiting and not replica.stopped:
+            if not waiting and not self._lifecycle.stopped:
                 result = ComparisonResult(
                     request.revision,
                     local_id,
@@ -312,15 +343,15 @@ class Corruption:
 
         def on_local_report(report: HashReport | ApiError) -> None:
             if isinstance(report, ApiError):
-                if not replica.stopped:
+                if not self._lifecycle.stopped:
                     LOG.warn("skipped corruption check", error=report.message)
                     done(None)
                 return
             reports[local_id] = report
             # Give peers twice as long as we took, but no less than the request timeout.
-            elapsed_s = replica.clock.now() - started_at
-            timeout_s = max(replica.settings.request_timeout_s, 2 * elapsed_s)
-            replica.shell.schedule(time_out, timeout_s - elapsed_s)
+            elapsed_s = self._clock.now() - started_at
+            timeout_s = max(self._settings.request_timeout_s, 2 * elapsed_s)
+            self._shell.schedule(time_out, timeout_s - elapsed_s)
             on_finished(local_id)
 
         def time_out() -> None:
@@ -336,7 +367,6 @@ class Corruption:
         self._hash(request, on_local_report)
 
     def _serve_hash(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        replica = self._replica
         try:
             request = decode_hash_request(body)
         except msgspec.MsgspecError as exc:
@@ -347,7 +377,7 @@ class Corruption:
             return
         self._active_requests += 1
         if request.compaction:
-            replica.store.request_compaction_hashes()
+            self._store.request_compaction_hashes()
 
         def on_applied(error: ApiError | None) -> None:
             if error is None:
@@ -361,15 +391,16 @@ class Corruption:
                 report if isinstance(report, ApiError) else encode_hash_report(report)
             )
 
-        self._reads.wait_until(request.applied, replica.request_deadline(), on_applied)
+        deadline = self._clock.now() + self._settings.request_timeout_s
+        self._reads.wait_until(request.applied, deadline, on_applied)
 
     def _hash(
         self, request: HashRequest, done: Callable[[HashReport | ApiError], None]
     ) -> None:
-        replica, store = self._replica, self._replica.store
+        store = self._store
 
         def on_hash(result: HashResult | ApiError) -> None:
-            if replica.stopped:
+            if self._lifecycle.stopped:
                 done(errors.STOPPED)
             elif isinstance(result, ApiError):
                 done(result)
@@ -383,10 +414,10 @@ class Corruption:
             on_hash(hashes.get(request.revision, NO_COMPACTION_HASH))
         else:
             steps = self._timed(self._hash_or_stop(request.revision))
-            replica.long_reads.run(steps, on_hash, lambda: replica.stopped)
+            self._long_reads.run(steps, on_hash, lambda: self._lifecycle.stopped)
 
     def _timed(self, steps: Steps[HashResult]) -> Steps[HashResult]:
-        now = self._replica.clock.now
+        now = self._clock.now
         with closing(steps):
             while True:
                 started_at = now()
@@ -403,15 +434,14 @@ class Corruption:
 
     def _hash_or_stop(self, revision: int) -> Steps[HashResult]:
         """Hash the data, or stop the member (invariant 5). Raises: ApiError."""
-        replica = self._replica
         try:
-            return (yield from replica.store.hash_kv_steps(revision))
+            return (yield from self._store.hash_kv_steps(revision))
         except ApiError:
             raise
         except (StorageError, MemoryError) as exc:
-            replica.fail(exc)
+            self._fail(exc)
         except Exception as exc:
-            replica.fail(CorruptionError(f"the data cannot be hashed: {exc!r}"))
+            self._fail(CorruptionError(f"the data cannot be hashed: {exc!r}"))
         raise errors.STOPPED.fresh()
 
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.interfaces.consensus import Message
 from revstore_member.replica.damage.rebuild import REPLICATION_TYPES, matches_published
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import ApplyProgress
+from revstore_member.state.apply.cluster import ClusterState
 
 LOG = logs.get(__name__)
 
@@ -21,21 +22,23 @@ LOG = logs.get(__name__)
 class Forks:
     """Filters the messages for consensus."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
+    def __init__(
+        self, cluster: ClusterState, progress: ApplyProgress, forced_index: int
+    ) -> None:
+        self._cluster = cluster
+        self._progress = progress
         self._log_ids: dict[int, int] = {}
         """The log ID that each member sent last, if it needs no further check."""
         self._started_over: set[int] = set()
         self._reported: set[int] = set()
-        is_forced = replica.settings.force_new_cluster and not replica.has_external_log
-        self._forced_index = replica.wal.last_index() if is_forced else 0
+        self._forced_index = forced_index
         """The last forced removal, until ``_forced_out`` is known."""
         self._forced_out: frozenset[int] = frozenset()
 
     @property
     def is_forcing(self) -> bool:
         """True until this member has applied the removals that it was forced to make."""
-        return self._replica.applied < self._forced_index
+        return self._progress.applied < self._forced_index
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message. Raises: StorageError."""
@@ -44,7 +47,7 @@ class Forks:
             # The links reject removed members too, but only after a grace period.
             if self.is_forcing:
                 return False
-            self._forced_out = frozenset(self._replica.cluster.removed())
+            self._forced_out = frozenset(self._cluster.removed())
             self._forced_index = 0
         if message.vote and message.vote != self._log_ids.get(sender):
             self._check_log_id(sender, message.vote)
@@ -55,7 +58,7 @@ class Forks:
         return sender not in self._forced_out
 
     def _check_log_id(self, member: int, log_id: int) -> None:
-        cluster = self._replica.cluster
+        cluster = self._cluster
         known = cluster.member(member)
         # The entry that publishes the ID may not be applied yet.
         is_final = known is not None and known.member_attributes.log_id != 0

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from revstore_member.replica.shared_state import ReplicaView
+from revstore.interfaces.ports import Clock
+from revstore_member.replica.member_state import MemberSummary
+from revstore_member.replica.peers.links import Connectivity
+from revstore_member.replica.settings import MemberSettings
 
 HEALTH_INTERVAL_S = 5.0
 """etcd's ``HealthInterval``."""
@@ -17,29 +20,39 @@ HEALTH_INTERVAL_S = 5.0
 class LinkAges:
     """Samples the links to the other members at each heartbeat."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        clock: Clock,
+        members: MemberSummary,
+        connectivity: Connectivity,
+    ) -> None:
+        self._settings = settings
+        self._member_id = member_id
+        self._clock = clock
+        self._members = members
+        self._connectivity = connectivity
         self._connected_at: dict[int, float] = {}
 
     def sample(self, now: float) -> None:
         """Record which links are open."""
-        replica = self._replica
-        if replica.settings.health_interval_s and replica.links is not None:
+        if self._settings.health_interval_s and self._connectivity.links is not None:
             self._connected_at = {
                 member: self._connected_at.get(member, now)
-                for member in replica.member_ids
-                if replica.is_reachable(member)
+                for member in self._members.member_ids
+                if self._connectivity.is_reachable(member)
             }
 
     def steady(self, members: Iterable[int]) -> set[int]:
         """Return those members that have been connected for long enough."""
-        replica = self._replica
-        interval_s, now = replica.settings.health_interval_s, replica.clock.now()
-        if not interval_s or replica.links is None:
+        interval_s, now = self._settings.health_interval_s, self._clock.now()
+        if not interval_s or self._connectivity.links is None:
             return set(members)
         return {
             member
             for member in members
-            if member == replica.member_id
+            if member == self._member_id
             or now - self._connected_at.get(member, now) >= interval_s
         }

@@ -22,6 +22,7 @@ from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeType,
+    Consensus,
     ProposalDropped,
     Status,
 )
@@ -30,9 +31,13 @@ from revstore.types import Entry
 from revstore_member.replica.cluster import ids
 from revstore_member.replica.cluster.link_ages import LinkAges
 from revstore_member.replica.cluster.removal import Removal
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import ConsensusView, Lifecycle
+from revstore_member.replica.peers.links import Connectivity
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.state.apply.cluster import (
     NO_CHANGE,
+    ClusterState,
     decode_conf_change,
     member_context,
     promotion_context,
@@ -80,35 +85,54 @@ class Membership:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        shell: Shell,
+        wall_now: Callable[[], float],
+        cluster: ClusterState,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        connectivity: Connectivity,
+        removal: Removal,
+        link_ages: LinkAges,
         sync_soon: Callable[[], None],
         on_changed: Callable[[], None],
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._member_id = member_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._wall_now = wall_now
+        self._cluster = cluster
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._connectivity = connectivity
+        self._link_ages = link_ages
         self._sync_soon = sync_soon
         self._on_changed = on_changed
-        self.removal = Removal(replica)
-        self._link_ages = LinkAges(replica)
+        self.removal = removal
         self._pending: list[_PendingRequest] = []
 
     # ----- proposing
 
     def change(self, request: MemberChange, done: OnFinished) -> None:
         """Propose a change; ``done`` is called when it is applied or rejected."""
-        replica = self._replica
         try:
             if request.kind == MemberChangeKind.ADD:
                 require_arrow()
             if request.is_learner and not self._supports("learner"):
                 raise UsageError(self._unsupported("learners"))
             change = self._build_change(request)
-            error = replica.cluster.check_change(change) or self._check(request)
+            error = self._cluster.check_change(change) or self._check(request)
             if error is not None:
                 done(error)
                 return
-            replica.consensus.propose_conf_change(change)
+            self._consensus.propose_conf_change(change)
         except ProposalDropped:
-            done(errors.PROPOSAL_DROPPED if replica.leader else errors.NO_LEADER)
+            done(errors.PROPOSAL_DROPPED if self._view.leader else errors.NO_LEADER)
         except (ConfigError, UsageError) as exc:
             done(ApiError(errors.Code.FAILED_PRECONDITION, f"revstore: {exc}"))
         else:
@@ -116,20 +140,19 @@ class Membership:
 
     def _supports(self, capability: str) -> bool:
         """Single-member plugins explain their limits themselves, so they pass."""
-        capabilities = self._replica.consensus.capabilities
+        capabilities = self._consensus.capabilities
         return not capabilities.multi_member or getattr(capabilities, capability)
 
     def _unsupported(self, feature: str) -> str:
-        name = self._replica.settings.consensus.name
+        name = self._settings.consensus.name
         return f"consensus {name!r} does not support {feature}"
 
     def _build_change(self, request: MemberChange) -> ConfChange:
-        replica = self._replica
         member_id = request.member_id
         learner = request.is_learner
         if request.kind == MemberChangeKind.ADD:
-            now = int(replica.wall_now())
-            token = replica.settings.cluster_token
+            now = int(self._wall_now())
+            token = self._settings.cluster_token
             member_id = ids.member_id(request.peer_urls, token, now)
         kind = _CHANGE_TYPES[request.kind]
         if kind == ConfChangeType.ADD_NODE and learner:
@@ -147,26 +170,29 @@ class Membership:
 
     def _check(self, request: MemberChange) -> ApiError | None:
         """Return an error if a change violates invariant 2 or the learner rules."""
-        replica = self._replica
-        members = replica.cluster.members()
+        members = self._cluster.members()
         voters = [member for member in members if not member.raft_attributes.is_learner]
-        at_limit = len(members) - len(voters) >= replica.settings.max_learners
+        at_limit = len(members) - len(voters) >= self._settings.max_learners
         if request.kind == MemberChangeKind.ADD and request.is_learner and at_limit:
             return errors.TOO_MANY_LEARNERS
-        status = replica.consensus.status()
-        if replica.is_leader:
+        status = self._consensus.status()
+        if self._view.is_leader:
             active = {row.id for row in status.progress if row.recent_active}
         else:
             # With etcd's peer protocol, followers validate changes too, but they only
             # know which links are open.
-            active = {member.ID for member in voters if replica.is_reachable(member.ID)}
+            active = {
+                member.ID
+                for member in voters
+                if self._connectivity.is_reachable(member.ID)
+            }
         active -= self._catching_up(status) - {request.member_id}
-        active.add(replica.member_id)
-        if request.kind == MemberChangeKind.PROMOTE and replica.is_leader:
+        active.add(self._member_id)
+        if request.kind == MemberChangeKind.PROMOTE and self._view.is_leader:
             rows = {row.id: row.match for row in status.progress}
             if rows.get(request.member_id, 0) < LEARNER_READY_RATIO * status.last_index:
                 return errors.LEARNER_NOT_READY
-        if not replica.settings.strict_reconfig_check:
+        if not self._settings.strict_reconfig_check:
             return None
         started = {member.ID for member in voters if member.member_attributes.name}
         voter_ids = {member.ID for member in voters}
@@ -181,7 +207,7 @@ class Membership:
         """
         new_logs = {
             member.ID
-            for member in self._replica.cluster.members()
+            for member in self._cluster.members()
             if ids.is_replacement(member.member_attributes.log_id)
         }
         needed = LEARNER_READY_RATIO * status.last_index
@@ -191,21 +217,18 @@ class Membership:
 
     def apply(self, entry: Entry) -> None:
         """Apply a committed membership change (invariant 1)."""
-        replica = self._replica
         change = decode_conf_change(entry)
-        error = replica.cluster.check_change(change)
-        conf = replica.consensus.apply_conf_change(
-            change if error is None else NO_CHANGE
-        )
+        error = self._cluster.check_change(change)
+        conf = self._consensus.apply_conf_change(change if error is None else NO_CHANGE)
         if error is None:
-            replica.cluster.apply_change(change)
+            self._cluster.apply_change(change)
             for single in change.changes:
                 message = _LOG_MESSAGES[single.type]
                 LOG.info(message, member=f"{single.node_id:x}", voters=len(conf.voters))
-        if replica.has_external_log:
-            replica.cluster.forget_removed()
-        replica.cluster.set_conf_state(conf)
-        self.removal.last_change_index = entry.index
+        if self._consensus.capabilities.external_log:
+            self._cluster.forget_removed()
+        self._cluster.set_conf_state(conf)
+        self.removal.on_change_applied(entry.index)
         self._sync_soon()
         self._on_changed()
         for pending in self._pending:
@@ -215,24 +238,27 @@ class Membership:
                 break
         # During joint consensus, decisions still need a quorum of the old voters, so a
         # removed member must keep running until that phase is over.
-        is_outgoing_voter = replica.member_id in conf.voters_outgoing
-        if replica.cluster.is_removed(replica.member_id) and not is_outgoing_voter:
+        is_outgoing_voter = self._member_id in conf.voters_outgoing
+        if self._cluster.is_removed(self._member_id) and not is_outgoing_voter:
             self.removal.on_removed()
 
     # ----- leadership
 
     def transfer(self, target: int, done: OnFinished) -> None:
         """Transfer leadership; ``done`` is called once the target is the leader."""
-        replica = self._replica
-        if replica.stopped or not replica.is_leader:
-            done(replica.stop_error() if replica.stopped else errors.NOT_LEADER)
+        if self._lifecycle.stopped or not self._view.is_leader:
+            done(
+                self._lifecycle.stop_error()
+                if self._lifecycle.stopped
+                else errors.NOT_LEADER
+            )
             return
         if not self._supports("transfer_leader"):
             text = f"revstore: {self._unsupported('leadership transfer')}"
             done(ApiError(errors.Code.FAILED_PRECONDITION, text))
             return
         try:
-            replica.consensus.transfer_leader(target)
+            self._consensus.transfer_leader(target)
         except UsageError:
             done(errors.BAD_LEADER_TRANSFEREE)
         else:
@@ -249,9 +275,9 @@ class Membership:
     def _wait_for(
         self, goal: ConfChange | int, done: OnFinished, timeout_error: ApiError
     ) -> None:
-        deadline = self._replica.request_deadline()
+        deadline = self._clock.now() + self._settings.request_timeout_s
         self._pending.append(_PendingRequest(goal, done, deadline, timeout_error))
-        self._replica.shell.request_pump()
+        self._shell.request_pump()
 
     def expire(self, now: float) -> None:
         """Fail requests that have timed out."""

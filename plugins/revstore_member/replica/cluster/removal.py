@@ -14,8 +14,16 @@ the integrity feature decides whether that counts.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from revstore.common import logs
-from revstore_member.replica.shared_state import ReplicaView
+from revstore.interfaces.consensus import Consensus
+from revstore.interfaces.ports import Clock
+from revstore_member.replica.components import Events
+from revstore_member.replica.member_state import Lifecycle
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.mvcc.store import Store
 
 LOG = logs.get(__name__)
 
@@ -27,9 +35,31 @@ the removal will campaign within two timeouts and learn of it from the responses
 class Removal:
     """Tracks this member's removal and whether the applied membership is durable."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
-        self.last_change_index = 0
+    def __init__(
+        self,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        clock: Clock,
+        store: Store,
+        cluster: ClusterState,
+        consensus: Consensus,
+        events: Events,
+        lifecycle: Lifecycle,
+        stop: Callable[[], None],
+    ) -> None:
+        self._settings = settings
+        self._member_id = member_id
+        self._clock = clock
+        self._store = store
+        self._cluster = cluster
+        self._consensus = consensus
+        self._events = events
+        self._lifecycle = lifecycle
+        self._stop = stop
+        self._last_change_index = 0
+        self.is_removed = False
+        """True if this member was removed from its cluster, or a peer says so."""
         self._removed_at: float | None = None
         self._has_applied = False
         self._rejections: set[int] = set()
@@ -38,7 +68,7 @@ class Removal:
     @property
     def durable(self) -> bool:
         """True if the applied membership would survive a power failure."""
-        return self._replica.store.durable_index >= self.last_change_index
+        return self._store.durable_index >= self._last_change_index
 
     @property
     def hearsay(self) -> frozenset[int]:
@@ -47,15 +77,19 @@ class Removal:
 
     def waited_s(self) -> float:
         """Return the time since this member first heard of its removal."""
-        now = self._replica.clock.now()
+        now = self._clock.now()
         return 0.0 if self._removed_at is None else now - self._removed_at
 
     def rejects(self, member: int) -> bool:
         """Return whether a peer is durably removed, and its vote no longer needed."""
-        cluster = self._replica.cluster
+        cluster = self._cluster
         if not cluster.is_removed(member) or not self.durable:
             return False
         return all(member != voter.ID for voter in cluster.leaving())
+
+    def on_change_applied(self, index: int) -> None:
+        """Record the index of a membership change."""
+        self._last_change_index = index
 
     def on_removed(self) -> None:
         """Record that this member has applied its removal."""
@@ -63,10 +97,9 @@ class Removal:
         self._begin()
 
     def _begin(self) -> None:
-        replica = self._replica
-        if not replica.removed:
-            replica.removed = True
-            self._removed_at = replica.clock.now()
+        if not self.is_removed:
+            self.is_removed = True
+            self._removed_at = self._clock.now()
             LOG.warn("this member was removed from the cluster and will stop")
 
     def on_rejected(self, member: int) -> None:
@@ -80,21 +113,20 @@ class Removal:
         self._disregarded = members
         self._rejections -= members
         if not (self._rejections or self._has_applied):
-            self._replica.removed = False
+            self.is_removed = False
             self._removed_at = None
 
     def tick(self, now: float) -> None:
         """Stop if this member is no longer needed."""
-        replica = self._replica
-        if self._removed_at is None or replica.stopped:
+        if self._removed_at is None or self._lifecycle.stopped:
             return
-        voters = replica.consensus.status().conf_state.voters
+        voters = self._consensus.status().conf_state.voters
         rejections = self._rejections
-        if replica.cluster.is_removed(replica.member_id):
+        if self._cluster.is_removed(self._member_id):
             # This member has applied its removal, so it knows the new voters. Only
             # their rejections count.
             rejections = rejections.intersection(voters)
-        wait = WAIT_TIMEOUTS * replica.settings.election_timeout_s
+        wait = WAIT_TIMEOUTS * self._settings.election_timeout_s
         timed_out = now >= self._removed_at + wait
         if len(rejections) > len(voters) // 2 or (
             timed_out and (rejections or not voters)
@@ -103,6 +135,6 @@ class Removal:
 
     def complete(self) -> None:
         """Stop as a removed member that the others no longer need."""
-        self._replica.removed = True
-        self._replica.events.removal_completed.notify()
-        self._replica.stop()
+        self.is_removed = True
+        self._events.removal_completed.notify()
+        self._stop()

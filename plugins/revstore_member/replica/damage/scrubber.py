@@ -7,14 +7,20 @@ first one starts when the member does. The scrub runs in short steps, within
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from typing import Any
 
 from revstore.common.steps import Job, Steps, off_loop
 from revstore.interfaces.backend import Backend
-from revstore_member.replica.shared_state import ReplicaView
+from revstore.interfaces.ports import Clock
+from revstore.interfaces.wal import Wal
+from revstore_member.replica.member_state import ApplyProgress, Lifecycle
+from revstore_member.replica.scheduler import MakeChore
+from revstore_member.replica.settings import MemberSettings
 from revstore_member.state.mvcc.checks.scrub import Scrub
+from revstore_member.state.mvcc.store import Store
 
 TIME_SHARE_MAX = 0.02
 """The fraction of the time that the scrub may use."""
@@ -40,12 +46,29 @@ def verify_rows(backend: Backend) -> None:
 class Scrubber:
     """Schedules a member's scrubs. Damage is raised as CorruptionError."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        *,
+        settings: MemberSettings,
+        clock: Clock,
+        wall_now: Callable[[], float],
+        make_chore: MakeChore,
+        store: Store,
+        wal: Wal,
+        lifecycle: Lifecycle,
+        progress: ApplyProgress,
+    ) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._wall_now = wall_now
+        self._store = store
+        self._wal = wal
+        self._lifecycle = lifecycle
+        self._progress = progress
         self._steps: Steps[None] | None = None
         self._job: Job[Any] | None = None
-        self._due_at = replica.clock.now()
-        self._task = replica.make_chore(self._step_if_due, is_patient=True)
+        self._due_at = clock.now()
+        self._task = make_chore(self._step_if_due, is_patient=True)
         self.passes = 0
         self.bytes = 0
         """Completed passes and verified bytes since the member started."""
@@ -56,8 +79,8 @@ class Scrubber:
 
     def tick(self, now: float) -> None:
         """Start the steps that are due."""
-        replica, settings = self._replica, self._replica.settings
-        if not settings.scrub_interval_s or replica.installing:
+        settings = self._settings
+        if not settings.scrub_interval_s or self._lifecycle.installing:
             return
         # Unused time is not saved up.
         self._due_at = max(self._due_at, now - settings.heartbeat_s)
@@ -65,7 +88,7 @@ class Scrubber:
             self._task.start()
 
     def _step_if_due(self) -> bool | Job[Any]:
-        settings, now = self._replica.settings, self._replica.clock.now
+        settings, now = self._settings, self._clock.now
         started_at = now()
         if started_at < self._due_at:
             return False
@@ -93,8 +116,8 @@ class Scrubber:
 
     def run_pass(self) -> Steps[None]:
         """Verify everything once. Raises: StorageError."""
-        replica, wal = self._replica, self._replica.wal
-        with closing(Scrub(replica.store.backend)) as scrub:
+        wal = self._wal
+        with closing(Scrub(self._store.backend)) as scrub:
             while not scrub.done:
                 verified = scrub.bytes
                 for finding in (yield from off_loop(partial(scrub.step, STEP_ROWS))):
@@ -102,7 +125,7 @@ class Scrubber:
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
                 self.bytes += scrub.bytes - verified
         # Later entries may still be replaced. The log verifies what it reads.
-        index, end = 0, min(replica.applied, wal.last_index()) + 1
+        index, end = 0, min(self._progress.applied, wal.last_index()) + 1
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(
                 index, min(index + STEP_LOG_ENTRIES, end), STEP_LOG_BYTES
@@ -112,4 +135,4 @@ class Scrubber:
             yield
         self.passes += 1
         self.progress = 1.0
-        self.completed_at = replica.wall_now()
+        self.completed_at = self._wall_now()

@@ -180,7 +180,7 @@ class Pump:
                 self._clock.now(),
                 queued,
                 replica.pending_proposals,
-                is_only_member=replica.is_only_member,
+                is_only_member=replica.member_summary.is_only_member,
             )
         )
 
@@ -206,7 +206,7 @@ class Pump:
         # Send the responses before the background work.
         replica.pump(background=False, propose=not self._sleeping)
         self._give_way()  # The transport writes most responses in the next iteration.
-        if replica.has_background_work:
+        if replica.progress.has_background_work:
             self._shell.schedule(replica.run_background_work)
             if replica.log_appender.synced_on_loop:
                 self._busy_wait.on_response()

@@ -18,19 +18,28 @@ from google.protobuf.message import Message as ProtoMessage
 
 from revstore import errors
 from revstore.errors import ApiError
-from revstore.interfaces.consensus import Message, ProposalDropped, Role
+from revstore.interfaces.consensus import Consensus, Message, ProposalDropped, Role
+from revstore_member.replica.member_state import (
+    ApplyProgress,
+    ConsensusView,
+    Lifecycle,
+    MemberSummary,
+)
+from revstore_member.replica.mode import Mode
 from revstore_member.replica.serving.pending import (
     Proposal,
     ProposalGroup,
     Proposals,
     split_all,
 )
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.log_appender import LogAppender
 from revstore_member.state.apply import entries
 from revstore_member.state.apply.size_limits import USER_KEY_BYTES_MAX, size_error
 from revstore_member.state.auth.info import AuthInfo
 from revstore_member.state.auth.permissions import ROOT
+from revstore_member.state.auth.store import AuthStore
 from revstore_member.state.requests import GroupReplies, OnApplied, Tag
 
 FULL_BATCH = 64
@@ -51,14 +60,36 @@ class Proposer:
     """Passes a member's requests to consensus, in batches."""
 
     def __init__(
-        self, replica: ReplicaView, log_appender: LogAppender, seed: int
+        self,
+        *,
+        settings: MemberSettings,
+        mode: Mode,
+        shell: Shell,
+        consensus: Consensus,
+        auth: AuthStore,
+        log_appender: LogAppender,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        members: MemberSummary,
+        is_changing_leader: Callable[[], bool],
+        seed: int,
     ) -> None:
         """``seed`` makes request IDs unique across members and restarts."""
-        self._replica = replica
+        self._mode = mode
+        self._shell = shell
+        self._clock = shell.clock
+        self._consensus = consensus
+        self._auth = auth
         self._log_appender = log_appender
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._members = members
+        self._is_changing_leader = is_changing_leader
         self._encoder = entries.RequestEncoder(seed)
-        self._timeout_s = replica.settings.request_timeout_s
-        self._request_bytes_max = replica.settings.max_request_bytes
+        self._timeout_s = settings.request_timeout_s
+        self._request_bytes_max = settings.max_request_bytes
         self.queue: list[Proposal | ProposalGroup] = []
         """Proposals for the next batch."""
         self.queued_data: list[bytes] = []
@@ -85,9 +116,8 @@ class Proposer:
         request, in the canonical encoding (``wire``). ``request`` is what
         ``PARSERS[tag]`` returns for it.
         """
-        replica = self._replica
-        if replica.stopped:
-            done(replica.stop_error())
+        if self._lifecycle.stopped:
+            done(self._lifecycle.stop_error())
             return
         data = self._encoder.encode(tag, payload, info)
         size = len(data)
@@ -118,7 +148,7 @@ class Proposer:
         Returns False without proposing anything if a request might be rejected, or the
         group is large. The caller must then ``propose`` each request.
         """
-        if self._replica.stopped or self._is_behind():
+        if self._lifecycle.stopped or self._is_behind():
             return False
         data = self._encoder.encode_all(tag, payloads, info)
         size_max = min(self._request_bytes_max, GROUP_BYTES_MAX)
@@ -129,8 +159,9 @@ class Proposer:
 
     def _is_behind(self) -> bool:
         """Return whether too many entries are unapplied to start another batch."""
-        replica = self._replica
-        return not self.queue and replica.commit - replica.applied > APPLY_LAG_MAX
+        if self.queue:
+            return False
+        return self._view.commit - self._progress.applied > APPLY_LAG_MAX
 
     def _enqueue(
         self, proposal: Proposal | ProposalGroup, data: Sequence[bytes]
@@ -138,7 +169,7 @@ class Proposer:
         is_lone = not self.queue and len(data) == 1 and not self.pending
         self._lone_arrivals = self._lone_arrivals + 1 if is_lone else 0
         if not self.queue and self._is_due():
-            self._replica.shell.request_pump()
+            self._shell.request_pump()
         self.queue.append(proposal)
         self.queued_data += data
 
@@ -161,28 +192,27 @@ class Proposer:
 
         The request skips the queue, because leadership may change while it waits there.
         """
-        replica = self._replica
-        if replica.stopped:
-            done(replica.stop_error())
+        if self._lifecycle.stopped:
+            done(self._lifecycle.stop_error())
             return
         info = self._root()
         data = self._encoder.encode(tag, request.SerializeToString(), info)
         try:
-            if replica.consensus.status().role is not Role.LEADER:
+            if self._consensus.status().role is not Role.LEADER:
                 raise ProposalDropped("another member is the leader")
-            position = replica.consensus.propose([data])
+            position = self._consensus.propose([data])
         except ProposalDropped:
             done(errors.PROPOSAL_DROPPED)
             return
         assert position is not None
-        deadline = replica.clock.now() + self._timeout_s
+        deadline = self._clock.now() + self._timeout_s
         proposal = Proposal(tag, data, request, done, info)
         term, index = position
         self.pending.add(term, index, [proposal], deadline)
-        replica.shell.request_pump()
+        self._shell.request_pump()
 
     def _root(self) -> AuthInfo | None:
-        auth = self._replica.auth
+        auth = self._auth
         return AuthInfo(ROOT, auth.revision) if auth.enabled else None
 
     def _is_due(self) -> bool:
@@ -197,7 +227,7 @@ class Proposer:
         return (
             log_appender.idle
             or log_appender.synced == self._synced_before_light
-            or not self._replica.mode.wakes_shell
+            or not self._mode.wakes_shell
             or log_appender.is_late  # Queued proposals have no deadline yet.
             or len(self.queued_data) >= FULL_BATCH
         )
@@ -206,14 +236,13 @@ class Proposer:
         """Submit the queued proposals if the batch is due."""
         if not self.queue or not self._is_due():
             return
-        replica = self._replica
         batch, self.queue = self.queue, []
         data, self.queued_data = self.queued_data, []
-        if self._lone_arrivals >= LIGHT_ARRIVALS and replica.is_only_member:
+        if self._lone_arrivals >= LIGHT_ARRIVALS and self._members.is_only_member:
             self._synced_before_light = self._log_appender.synced
-        now = replica.clock.now()
+        now = self._clock.now()
         try:
-            position = replica.consensus.propose(data)
+            position = self._consensus.propose(data)
         except ProposalDropped:
             self._on_dropped(batch, data, now)
             return
@@ -248,7 +277,7 @@ class Proposer:
         return self._expects_leader() and self.backlog.maybe_postpone(message)
 
     def _expects_leader(self) -> bool:
-        return bool(self._replica.leader) or self._replica.is_changing_leader()
+        return bool(self._view.leader) or self._is_changing_leader()
 
     def fail_queue(self, error: ApiError) -> None:
         """Fail the proposals that were not passed to consensus."""

@@ -6,15 +6,22 @@ All queued reads share one confirmation (Raft thesis, section 6.4).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from struct import pack
 
 import msgspec
 
 from revstore import errors
 from revstore.errors import ApiError
-from revstore.interfaces.consensus import ProposalDropped, ReadState
-from revstore_member.replica.shared_state import ReplicaView
+from revstore.interfaces.consensus import Consensus, ProposalDropped, ReadState
+from revstore_member.replica.member_state import (
+    ApplyProgress,
+    ConsensusView,
+    Lifecycle,
+    MemberSummary,
+)
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.state.requests import OnFinished
 
 SEQUENCE_MAX = (1 << 64) - 1
@@ -35,10 +42,32 @@ class _Wait(msgspec.Struct):
 class Reads:
     """A member's pending linearizable reads."""
 
-    def __init__(self, replica: ReplicaView, seed: int) -> None:
+    def __init__(
+        self,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        shell: Shell,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        members: MemberSummary,
+        is_changing_leader: Callable[[], bool],
+        seed: int,
+    ) -> None:
         """``seed`` must be unique across restarts; otherwise, a late response from a
         previous run could confirm a read."""
-        self._replica = replica
+        self._settings = settings
+        self._member_id = member_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._members = members
+        self._is_changing_leader = is_changing_leader
         self.queue: list[OnFinished] = []
         """Reads waiting for the next ``confirm``."""
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
@@ -57,32 +86,29 @@ class Reads:
 
         By then this member has applied every write acknowledged before the call.
         """
-        replica = self._replica
-        if replica.stopped:
-            done(replica.stop_error())
+        if self._lifecycle.stopped:
+            done(self._lifecycle.stop_error())
             return
         index = self._index_now()
         if index is None:
             self.queue.append(done)
-            replica.shell.request_pump()
-        elif index <= replica.applied:
+            self._shell.request_pump()
+        elif index <= self._progress.applied:
             done(None)
         else:
             self.wait_applied(index, done)
 
     def can_serve_now(self) -> bool:
         """Return whether a linearizable read can be served without waiting."""
-        replica = self._replica
-        if replica.stopped:
+        if self._lifecycle.stopped:
             return False
         index = self._index_now()
-        return index is not None and index <= replica.applied
+        return index is not None and index <= self._progress.applied
 
     def _index_now(self) -> int | None:
         """Return a read index without a round trip, if the plugin can be sure of it."""
-        replica = self._replica
-        consensus = replica.consensus
-        if replica.is_only_member:
+        consensus = self._consensus
+        if self._members.is_only_member:
             return consensus.read_index_now()
         if not consensus.capabilities.lease_read:
             return None
@@ -91,23 +117,24 @@ class Reads:
 
     def check_clock(self) -> None:
         """Keep a paused leader from serving reads on a lease that has really expired."""
-        if self._replica.clock.now() > self._tick_late_at:
-            self._replica.consensus.report_late_tick()
+        if self._clock.now() > self._tick_late_at:
+            self._consensus.report_late_tick()
 
     def before_tick(self, now: float) -> None:
         """Check this tick's delay, and begin to wait for the next one."""
         self.check_clock()
-        heartbeat_s = self._replica.settings.heartbeat_s
+        heartbeat_s = self._settings.heartbeat_s
         self._tick_late_at = now + LATE_TICK_HEARTBEATS * heartbeat_s
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
         """Call ``done(None)`` once ``index`` has been applied."""
-        self._unapplied.append(_Wait(index, done, self._replica.request_deadline()))
+        deadline = self._clock.now() + self._settings.request_timeout_s
+        self._unapplied.append(_Wait(index, done, deadline))
 
     def wait_until(self, index: int, deadline: float, done: OnFinished) -> None:
         """Like ``wait_applied``, but for any index and deadline."""
         self._index_waits.append(_Wait(index, done, deadline))
-        self._replica.shell.request_pump()
+        self._shell.request_pump()
 
     def confirm(self, deadline: float) -> None:
         """Request one confirmation for all queued reads."""
@@ -116,9 +143,9 @@ class Reads:
         # A later read needs its own confirmation: a write may be acknowledged meanwhile.
         batch, self.queue = self.queue, []
         self._sequence = (self._sequence + 1) & SEQUENCE_MAX
-        context = pack(">QQ", self._replica.member_id, self._sequence)
+        context = pack(">QQ", self._member_id, self._sequence)
         try:
-            self._replica.consensus.read_index(context)
+            self._consensus.read_index(context)
         except ProposalDropped:
             if self._is_between_leaders():
                 self.queue = batch  # The next ``pump`` tries again.
@@ -129,10 +156,9 @@ class Reads:
         self._unconfirmed[context] = (batch, deadline)
 
     def _is_between_leaders(self) -> bool:
-        replica = self._replica
-        # ``replica.leader`` is still set if the change has not been handled yet.
-        may_be_brief = bool(replica.leader) or replica.is_changing_leader()
-        return may_be_brief and not replica.consensus.status().leader
+        # The view still has a leader if the change has not been handled yet.
+        may_be_brief = bool(self._view.leader) or self._is_changing_leader()
+        return may_be_brief and not self._consensus.status().leader
 
     def on_confirmed(self, state: ReadState) -> None:
         """Handle a confirmation: its reads now wait for the read index."""
@@ -143,7 +169,7 @@ class Reads:
     def on_dropped(self, context: bytes) -> None:
         """Handle a batch that was dropped because the leader has changed."""
         batch, _ = self._unconfirmed.pop(context, ((), 0.0))
-        if self._replica.is_changing_leader() and len(self._unconfirmed) < RETRIES_MAX:
+        if self._is_changing_leader() and len(self._unconfirmed) < RETRIES_MAX:
             self.queue += batch
             return
         for done in batch:

@@ -16,10 +16,12 @@ from revstore.common import logs
 from revstore.common.durations import format_seconds
 from revstore.common.native import monotonic
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
+from revstore_member.replica.member_state import ConsensusView
 from revstore_member.replica.serving.pending import Proposal, ProposalGroup, Proposals
 from revstore_member.replica.serving.reads import Reads
 from revstore_member.replica.serving.request_text import request_text, show_name
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.requests import request_name
 
 LOG = logs.get(__name__)
@@ -87,7 +89,9 @@ def _describe(proposal: Proposal | ProposalGroup) -> dict[str, Any]:
 class SlowRequestLogger(msgspec.Struct):
     """Logs requests that have been pending for too long, and counts other delays."""
 
-    _replica: ReplicaView
+    _settings: MemberSettings
+    _view: ConsensusView
+    _cluster: ClusterState
     _proposals: Proposals
     _reads: Reads
     slow_read_indexes: int = 0
@@ -100,7 +104,7 @@ class SlowRequestLogger(msgspec.Struct):
 
     def tick(self, now: float) -> None:
         """Report each delay once."""
-        new_request_deadline = now + self._replica.settings.request_timeout_s
+        new_request_deadline = now + self._settings.request_timeout_s
         self._log_pending(new_request_deadline)
         for deadline in self._reads.deadlines():
             if new_request_deadline - deadline <= SLOW_READ_INDEX_S:
@@ -114,13 +118,16 @@ class SlowRequestLogger(msgspec.Struct):
             LOG.warn("too many slow applies to log", dropped=dropped)
 
     def _check_heartbeat(self, now: float) -> None:
-        replica, gap_s = self._replica, now - self._last_heartbeat
-        self._last_heartbeat = now if replica.is_leader else inf
-        if replica.is_leader and gap_s > LATE_HEARTBEATS * replica.settings.heartbeat_s:
-            self.late_heartbeats += max(len(replica.cluster.members()) - 1, 0)
+        gap_s = now - self._last_heartbeat
+        self._last_heartbeat = now if self._view.is_leader else inf
+        if (
+            self._view.is_leader
+            and gap_s > LATE_HEARTBEATS * self._settings.heartbeat_s
+        ):
+            self.late_heartbeats += max(len(self._cluster.members()) - 1, 0)
 
     def _log_pending(self, new_request_deadline: float) -> None:
-        expected_s = self._replica.settings.slow_request_s
+        expected_s = self._settings.slow_request_s
         cutoff = new_request_deadline - expected_s
         late = [
             (at, request_name(tag)) for at, tag in self._proposals.deadlines(cutoff)

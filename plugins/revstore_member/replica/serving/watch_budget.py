@@ -18,7 +18,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from revstore.types import Entry
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.scheduler import MakeChore, Scheduler
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.state.mvcc.store import Store
+from revstore_member.state.watch.hub import WatchHub
 
 GAIN = 3
 """Revisions that the sweep advances for each one that is applied."""
@@ -39,11 +44,25 @@ BATCH_BYTES = 256 << 10
 class WatchBudget:
     """Runs the watch hub's steps, and tells the applier when to wait for them."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
-        self._watchers = replica.hub.watchers
-        self._offload = replica.scheduler.offload if replica.mode.uses_steps else None
-        self._task = replica.make_chore(self._step, is_patient=True)
+    def __init__(
+        self,
+        *,
+        settings: MemberSettings,
+        mode: Mode,
+        shell: Shell,
+        scheduler: Scheduler,
+        make_chore: MakeChore,
+        store: Store,
+        hub: WatchHub,
+    ) -> None:
+        self._settings = settings
+        self._shell = shell
+        self._clock = shell.clock
+        self._store = store
+        self._hub = hub
+        self._watchers = hub.watchers
+        self._offload = scheduler.offload if mode.uses_steps else None
+        self._task = make_chore(self._step, is_patient=True)
         self.start: Callable[[], None] = self._task.start
         """Queues the hub's steps."""
         self._charged_revision = 0
@@ -70,7 +89,7 @@ class WatchBudget:
             may_wait = len(entries) <= BACKLOG_ENTRIES_MAX
             if may_wait and self._must_go_on_waiting(self._deadline):
                 return 0
-            self._allowance_s = self._deadline - self._replica.clock.now()
+            self._allowance_s = self._deadline - self._clock.now()
             self._deadline = None
             self._task.is_patient = True
         if self._watchers.has_lagging:
@@ -82,7 +101,7 @@ class WatchBudget:
     def _charge(self, is_compaction: bool) -> None:
         """Add the latest writes to the budget."""
         oldest = self._watchers.behind.oldest()
-        head = self._replica.store.revision
+        head = self._store.revision
         writes = head - (self._charged_revision or head)
         self._charged_revision = head
         # An older watcher may have arrived, whose history is not owed to these writes.
@@ -94,8 +113,7 @@ class WatchBudget:
         self._due_revision = oldest + self._budget
 
     def _begin_wait(self, entries: Sequence[Entry], is_compaction: bool) -> None:
-        replica = self._replica
-        limit_s = ALLOWANCE_TIMEOUTS_MAX * replica.settings.election_timeout_s
+        limit_s = ALLOWANCE_TIMEOUTS_MAX * self._settings.election_timeout_s
         if entries[0].index > self._allowance_index:
             self._allowance_s = min(_allowance_s(entries), limit_s)
             self._allowance_index = entries[-1].index
@@ -103,17 +121,17 @@ class WatchBudget:
             self._allowance_s = limit_s
         self._admitted_bytes = 0
         if self._allowance_s > 0:
-            self._deadline = replica.clock.now() + self._allowance_s
+            self._deadline = self._clock.now() + self._allowance_s
             self._task.is_patient = False
             # The sweep may be in a slow read by then.
-            replica.shell.schedule(replica.shell.request_pump, self._allowance_s)
+            self._shell.schedule(self._shell.request_pump, self._allowance_s)
 
     def _must_go_on_waiting(self, deadline: float) -> bool:
         behind = self._watchers.behind
         return (
             bool(behind)
             and behind.oldest() < self._due_revision
-            and self._replica.clock.now() < deadline
+            and self._clock.now() < deadline
         )
 
     def _take_small_batch(self, entries: Sequence[Entry]) -> int:
@@ -129,9 +147,9 @@ class WatchBudget:
         return count
 
     def _step(self) -> bool:
-        has_more = self._replica.hub.step(self._offload)
+        has_more = self._hub.step(self._offload)
         if self._deadline is not None and not self._must_go_on_waiting(self._deadline):
-            self._replica.shell.request_pump()
+            self._shell.request_pump()
         return has_more
 
 

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from operator import countOf
 from typing import Any
 
@@ -28,11 +28,16 @@ from revstore.errors import ApiError
 from revstore.proto.rpc_pb2 import AlarmRequest
 from revstore.types import ApplyResult, Entry, EntryType
 from revstore_member.replica.cluster.membership import Membership
+from revstore_member.replica.components import Events
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.scheduler import MakeChore
 from revstore_member.replica.serving.long_reads import LongReads
 from revstore_member.replica.serving.pending import Proposal, ProposalGroup, Proposals
 from revstore_member.replica.serving.slow_requests import log_slow_apply
 from revstore_member.replica.serving.watch_budget import WatchBudget
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.flush_priority import FlushPriority
 from revstore_member.state.apply.deferred_responses import Applied, DeferredResult
 from revstore_member.state.apply.dispatch import (
@@ -45,8 +50,11 @@ from revstore_member.state.apply.dispatch import (
 )
 from revstore_member.state.apply.entries import FIELD_TAGS, maybe_decode_run
 from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.plans import STEP_OPS, TxnPlan, is_small, keys_to_fetch
 from revstore_member.state.requests import Tag
+from revstore_member.state.watch.hub import WatchHub
 
 LOG = logs.get(__name__)
 
@@ -90,36 +98,59 @@ class Applier:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        mode: Mode,
+        shell: Shell,
+        make_chore: MakeChore,
+        store: Store,
+        hub: WatchHub,
+        lessor: Lessor,
         machine: StateMachine,
+        events: Events,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
         pending: Proposals,
         membership: Membership,
         long_reads: LongReads,
         watches: WatchBudget,
         flush_priority: FlushPriority,
+        fail: Callable[[Exception], None],
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._mode = mode
+        self._shell = shell
+        self._clock = shell.clock
+        self._store = store
+        self._hub = hub
+        self._lessor = lessor
         self._machine = machine
+        self._events = events
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
         self._pending = pending
         self._membership = membership
+        self._long_reads = long_reads
+        self._watches = watches
+        self._flush_priority = flush_priority
+        self._fail_member = fail
         self.entries: deque[Entry] = deque()
         self._decoded: dict[int, LoggedRequest] = {}
         """Upcoming entries that were not proposed here, by index."""
         self._fetched_early = 0
         """The index of the last entry in ``fetch_early``."""
-        self._long_reads = long_reads
-        self._watches = watches
-        self._flush_priority = flush_priority
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
-        self._incremental = replica.mode.uses_steps
+        self._incremental = mode.uses_steps
         if self._incremental:
-            replica.store.pace.use_clock(replica.clock.now)
+            store.pace.use_clock(shell.clock.now)
         self._expansion_overdue = False
         """True if a slow entry has held up range tombstone expansion."""
-        self._expansion = replica.make_chore(self._expand)
-        self._continuation = replica.make_chore(self._resume)
-        self._retry = replica.make_chore(replica.shell.request_pump)
+        self._expansion = make_chore(self._expand)
+        self._continuation = make_chore(self._resume)
+        self._retry = make_chore(shell.request_pump)
         self._partial: _PartialEntry | None = None
         self.durations: dict[int, Durations] = defaultdict(Durations)
         """By ``Tag``."""
@@ -127,7 +158,7 @@ class Applier:
         """That of the entry in ``_apply``, or 0 if it is no request."""
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
-        self._slow_s = replica.settings.slow_apply_s
+        self._slow_s = settings.slow_apply_s
 
     @property
     def is_mid_entry(self) -> bool:
@@ -145,32 +176,30 @@ class Applier:
         count_max = self._batch_limit()
         if not count_max:
             return
-        replica = self._replica
-        replica.progress.apply_sequence += 1
+        self._progress.apply_sequence += 1
         count = self._apply_batch(count_max)
         # After a failure, ``apply_sequence`` stays odd: half a transaction may be
         # applied.
-        if replica.stopped:
+        if self._lifecycle.stopped:
             return
-        replica.progress.apply_sequence += 1
+        self._progress.apply_sequence += 1
         if count:
-            replica.progress.has_background_work = True
-            if not replica.mode.responds_before_events:
-                replica.hub.notify(replica.store.drain_events())
+            self._progress.has_background_work = True
+            if not self._mode.responds_before_events:
+                self._hub.notify(self._store.drain_events())
         # The end of a partial entry or of a flush pumps by itself.
-        if self.entries and self._partial is None and not replica.store.overloaded():
+        if self.entries and self._partial is None and not self._store.overloaded():
             self._schedule_next_batch()
 
     def begin_background_work(self) -> None:
         """Notify the watchers, if the mode has put that off until after the responses."""
-        replica = self._replica
-        replica.progress.has_background_work = False
-        if replica.mode.responds_before_events:
-            replica.hub.notify(replica.store.drain_events())
+        self._progress.has_background_work = False
+        if self._mode.responds_before_events:
+            self._hub.notify(self._store.drain_events())
 
     def on_installed(self, index: int) -> None:
         """Record that a snapshot has replaced the state up to ``index``."""
-        self._replica.progress.applied = index
+        self._progress.applied = index
 
     def fetch_early(self, entry: Entry) -> None:
         """Read the rows that an uncommitted entry will need, while the log syncs it."""
@@ -179,7 +208,7 @@ class Applier:
         requests = self._pending.peek(entry.index)
         if not requests and (run := maybe_decode_run([entry], AHEAD_KEYS, AHEAD_BYTES)):
             requests = run.requests
-        self._replica.store.layers.prefetch(keys_to_fetch(requests))
+        self._store.layers.prefetch(keys_to_fetch(requests))
         self._fetched_early = entry.index
 
     def _batch_limit(self) -> int:
@@ -194,13 +223,13 @@ class Applier:
 
     def _apply_batch(self, count_max: int) -> int:
         """Apply entries until one has to wait; return how many were begun."""
-        store = self._replica.store
+        store = self._store
         entries = self.entries
         count = 0
         # Several entries are looked at again, since that also decodes them for a run.
         fetched_until = self._fetched_early if len(entries) == 1 else 0
         may_continue = True
-        now = self._replica.clock.now
+        now = self._clock.now
         ends_at = now() + BATCH_S
         # An overloaded store needs a flush first, or its overlay would grow unbounded.
         while may_continue and entries and count < count_max and not store.overloaded():
@@ -236,17 +265,17 @@ class Applier:
             # Pumping at once would take the loop from the work that we wait for.
             self._retry.start()
         else:
-            self._replica.shell.request_pump()
+            self._shell.request_pump()
 
     def _must_wait(self, entry: Entry) -> bool:
         """Return whether deferred work from earlier entries must finish first."""
-        expanding = self._replica.store.expanding
+        expanding = self._store.expanding
         self._expansion_overdue &= expanding
         if self._expansion_overdue or len(self.deferred) >= DEFERRED_MAX:
             return True
         # Watchers may still need the rows that the deletions have replaced.
         is_compaction = entry.data.startswith(_COMPACTION)
-        return is_compaction and (expanding or self._replica.hub.delivering)
+        return is_compaction and (expanding or self._hub.delivering)
 
     def _look_ahead(self) -> int:
         """Decode the next entries and fetch their keys; return the last one's index."""
@@ -265,7 +294,7 @@ class Applier:
             position += len(requests) or 1
             if count >= AHEAD_ENTRIES or size >= AHEAD_BYTES or len(keys) >= AHEAD_KEYS:
                 break
-        self._replica.store.layers.prefetch(keys)
+        self._store.layers.prefetch(keys)
         return entries[0].index + position - 1
 
     def _decode_ahead(self, entry: Entry) -> Sequence[Any]:
@@ -284,21 +313,20 @@ class Applier:
         run = maybe_decode_run(self.entries, AHEAD_KEYS, AHEAD_BYTES)
         if run is None:
             return None
-        self._replica.store.layers.prefetch(keys_to_fetch(run.requests))
+        self._store.layers.prefetch(keys_to_fetch(run.requests))
         proposals = list(map(self._pending.pop_forwarded, run.request_ids))
         info = AuthInfo(run.username, run.auth_revision) if run.username else None
         return _Run(run.tag, info, run.requests, proposals)
 
     def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
         """Apply a group's entries, then report their results; False after a fault."""
-        replica = self._replica
         results = self._apply_all(group.tag, group.requests, group.info, started_at)
         try:
             group.replies.finish(results)
         except Exception:
             LOG.exception(CALLBACK_FAILED, tag=group.tag)
-        self._log_if_slow(group, replica.applied, started_at)
-        return not replica.stopped
+        self._log_if_slow(group, self._progress.applied, started_at)
+        return not self._lifecycle.stopped
 
     def _find_run(self, last_index: int) -> list[Proposal | LoggedRequest]:
         """Return the next requests that are small, of one kind and of one user."""
@@ -339,8 +367,8 @@ class Applier:
         for proposal, result in zip(run.proposals, results, strict=True):
             if proposal is not None:
                 _complete(proposal, result)
-        self._log_if_slow(run.proposals[-1], self._replica.applied, started_at)
-        return not self._replica.stopped
+        self._log_if_slow(run.proposals[-1], self._progress.applied, started_at)
+        return not self._lifecycle.stopped
 
     def _apply_all(
         self,
@@ -350,7 +378,6 @@ class Applier:
         started_at: float,
     ) -> list[ApplyResult | ApiError]:
         """Apply the next entries, which hold these small requests, in one step."""
-        replica = self._replica
         results: list[ApplyResult | ApiError] = []
         try:
             try:
@@ -360,8 +387,8 @@ class Applier:
                 if applied := [self.entries.popleft() for _ in results]:
                     self._set_applied(applied[-1])
         except Exception as exc:
-            replica.fail(exc)
-            results += [replica.stop_error()] * (len(requests) - len(results))
+            self._fail_member(exc)
+            results += [self._lifecycle.stop_error()] * (len(requests) - len(results))
         successes = countOf(map(type, results), ApplyResult)
         self.durations[tag].share(perf_counter() - started_at, len(results), successes)
         return results
@@ -404,14 +431,13 @@ class Applier:
             return False
         self._finish(entry, proposal, outcome, started_at)
         if type(request) is AlarmRequest:
-            self._replica.events.alarm_applied.notify(request)
+            self._events.alarm_applied.notify(request)
         return True
 
     def _on_new_term(self, entry: Entry) -> None:
         """Start expiring leases if this member leads the new term."""
-        replica = self._replica
-        if replica.is_leader and entry.term == replica.term:
-            replica.lessor.promote(replica.settings.election_timeout_s)
+        if self._view.is_leader and entry.term == self._view.term:
+            self._lessor.promote(self._settings.election_timeout_s)
 
     def _resume(self) -> bool:
         """Run one step of the partially applied entry; return whether more follow."""
@@ -433,10 +459,9 @@ class Applier:
 
     def _publish(self) -> None:
         """Notify watchers and resume any work that a long request held up."""
-        replica = self._replica
-        replica.progress.has_background_work = True
-        replica.hub.notify(replica.store.drain_events())
-        replica.shell.request_pump()
+        self._progress.has_background_work = True
+        self._hub.notify(self._store.drain_events())
+        self._shell.request_pump()
 
     def _finish(
         self,
@@ -456,15 +481,14 @@ class Applier:
         elif proposal is not None:
             _complete(proposal, outcome)
         self._log_if_slow(proposal, entry.index, started_at)
-        if self._replica.store.expanding:
+        if self._store.expanding:
             self._expansion.start()
 
     def _set_applied(self, entry: Entry) -> None:
         """Call this before the entry's result is returned."""
-        replica = self._replica
-        replica.store.set_applied(entry.index, entry.term)
-        replica.progress.applied = entry.index
-        replica.events.entries_applied.notify()
+        self._store.set_applied(entry.index, entry.term)
+        self._progress.applied = entry.index
+        self._events.entries_applied.notify()
 
     def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
         if proposal is None:
@@ -482,7 +506,7 @@ class Applier:
 
     def _expand(self) -> bool:
         """Run one step of range tombstone expansion; return whether more follow."""
-        store = self._replica.store
+        store = self._store
         # ``_finish`` restarts us once the partial entry completes.
         if self._partial is not None:
             self._expansion_overdue = True
@@ -511,9 +535,9 @@ class Applier:
             log_slow_apply(proposal, index, duration_s, self._slow_s)
 
     def _fail(self, exc: Exception, proposal: Proposal | None) -> None:
-        self._replica.fail(exc)
+        self._fail_member(exc)
         if proposal is not None:
-            _complete(proposal, self._replica.stop_error())
+            _complete(proposal, self._lifecycle.stop_error())
 
     def drop(self, error: ApiError) -> None:
         """Drop all unapplied entries.

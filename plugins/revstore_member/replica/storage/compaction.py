@@ -9,6 +9,7 @@ Revision mode compacts every five minutes and keeps the last ``retention`` revis
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Any
 
 from revstore.common import logs
@@ -17,11 +18,15 @@ from revstore.common.histogram import Histogram
 from revstore.common.quantities import format_decimal_size
 from revstore.common.steps import Job
 from revstore.errors import ApiError
+from revstore.interfaces.ports import Clock
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
+from revstore_member.replica.member_state import ConsensusView
+from revstore_member.replica.scheduler import MakeChore
 from revstore_member.replica.serving.proposals import Proposer
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import CHANGES
 from revstore_member.state.requests import Tag
 
@@ -38,13 +43,25 @@ class Compaction:
     """Schedules a replica's compactions."""
 
     def __init__(
-        self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
+        self,
+        *,
+        settings: MemberSettings,
+        clock: Clock,
+        wall_now: Callable[[], float],
+        make_chore: MakeChore,
+        store: Store,
+        view: ConsensusView,
+        proposer: Proposer,
+        flusher: Flusher,
     ) -> None:
-        self._replica = replica
+        self._clock = clock
+        self._wall_now = wall_now
+        self._store = store
+        self._view = view
         self._proposer = proposer
         self._flusher = flusher
-        settings, now = replica.settings, replica.clock.now()
-        self._task = replica.make_chore(self._step)
+        now = clock.now()
+        self._task = make_chore(self._step)
         self._sleep_s = settings.compaction_sleep_s
         self._by_revision = settings.auto_compaction_mode == "revision"
         self._retention = settings.auto_compaction_retention
@@ -67,11 +84,11 @@ class Compaction:
 
     def start_if_pending(self) -> None:
         """Start deleting old history if a compaction has been applied."""
-        if self._replica.store.compaction_pending():
+        if self._store.compaction_pending():
             self._task.start()
 
     def _step(self) -> bool | Job[Any]:
-        store, now = self._replica.store, self._replica.clock.now
+        store, now = self._store, self._clock.now
         if not store.compaction_pending():
             return False
         began, deletes = now(), store.layers.active.compacted
@@ -93,10 +110,10 @@ class Compaction:
         return has_more
 
     def _finish(self, seconds: float) -> None:
-        store, removed = self._replica.store, self._run_removed
+        store, removed = self._store, self._run_removed
         self._started_at, self._run_removed = None, 0
         self.removed += removed
-        self.finished_at = self._replica.wall_now()
+        self.finished_at = self._wall_now()
         self.totals_ms.observe(seconds * 1000)
         size, in_use = store.size_bytes, store.size_in_use_bytes
         fields = {  # etcd's names
@@ -114,17 +131,16 @@ class Compaction:
 
     def catch_up(self) -> None:
         """Take a sample, and compact what has aged, without waiting for the period."""
-        self._next_sample = self._next_compaction = now = self._replica.clock.now()
+        self._next_sample = self._next_compaction = now = self._clock.now()
         self.tick(now)
 
     def tick(self, now: float) -> None:
         """On the leader, propose an auto-compaction if one is due."""
-        replica = self._replica
-        if self._retention <= 0 or not replica.is_leader or now < self._next_sample:
+        if self._retention <= 0 or not self._view.is_leader or now < self._next_sample:
             return
         self._next_sample = now + self._interval_s
-        target = self._pick_target(now, replica.store.revision)
-        if target <= max(replica.store.compact_revision, self._last_target):
+        target = self._pick_target(now, self._store.revision)
+        if target <= max(self._store.compact_revision, self._last_target):
             return
         self._last_target = target
 
@@ -141,7 +157,7 @@ class Compaction:
     def _pick_target(self, now: float, revision: int) -> int:
         """Return the revision to compact to, or 0 if there is nothing to do yet."""
         if self._by_revision:
-            skips = self._replica.store.skips
+            skips = self._store.skips
             return max(skips.count_back(revision, int(self._retention)), 0)
         self._add_sample(now, revision)
         target = 0
@@ -153,7 +169,7 @@ class Compaction:
 
     def _add_sample(self, now: float, revision: int) -> None:
         samples = self.samples
-        known = samples[-1][1] if samples else self._replica.store.compact_revision
+        known = samples[-1][1] if samples else self._store.compact_revision
         if revision <= known:
             return
         # However often ``catch_up`` is called, an interval has at most two samples.

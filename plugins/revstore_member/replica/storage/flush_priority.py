@@ -18,7 +18,9 @@ from __future__ import annotations
 from math import inf
 
 from revstore.common import gil
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.state.mvcc.store import Store
 
 BEHIND_SHARE = 0.5
 """A flush is behind once the next one has reached this share of the configured size."""
@@ -33,10 +35,11 @@ WAIT_MAX_S = 0.1
 class FlushPriority:
     """Tells the applier when to wait for the running flush."""
 
-    def __init__(self, replica: ReplicaView) -> None:
-        self._replica = replica
-        self._store = replica.store
-        self._now = replica.clock.now
+    def __init__(self, mode: Mode, shell: Shell, store: Store) -> None:
+        self._mode = mode
+        self._shell = shell
+        self._store = store
+        self._now = shell.clock.now
         self._started_at = 0.0
         self._paused_at = -inf
         """When the flush last paused. Its thread sets this."""
@@ -57,7 +60,7 @@ class FlushPriority:
         self._end_silence()
         duration_s = self._now() - self._started_at
         is_long = self._longest_silence_s > DISK_TIME_SHARE * duration_s
-        self._is_worth_waiting = is_long and self._replica.mode.yields_to_flushes
+        self._is_worth_waiting = is_long and self._mode.yields_to_flushes
 
     def is_urgent(self) -> bool:
         """Return whether writes wait for the flush, which calls this at each pause."""
@@ -78,7 +81,7 @@ class FlushPriority:
         self._deadline = min(self._deadline, now + WAIT_MAX_S)
         if not self._is_polling:
             self._is_polling = True
-            self._replica.shell.schedule(self._poll, POLL_S)
+            self._shell.schedule(self._poll, POLL_S)
         return True
 
     def _end_silence(self) -> None:
@@ -90,4 +93,4 @@ class FlushPriority:
     def _poll(self) -> None:
         self._is_polling = False
         if not self.must_wait():
-            self._replica.shell.request_pump()
+            self._shell.request_pump()

@@ -6,7 +6,7 @@ are purged, because all others are replayed after a crash.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 
@@ -15,12 +15,18 @@ from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import advance
 from revstore.errors import ApiError, StorageError
+from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, SnapshotMeta
-from revstore_member.replica.scheduler import Task
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import Lifecycle
+from revstore_member.replica.mode import Mode
+from revstore_member.replica.scheduler import Scheduler, Task
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.flush_priority import FlushPriority
 from revstore_member.replica.storage.flush_sizes import FlushSizes, FlushTimes
 from revstore_member.replica.storage.log_appender import LogAppender
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.writes.flush import FREE_INLINE_MAX, FlushJob
 from revstore_member.state.requests import OnFinished, OnSnapshot
 
@@ -32,23 +38,39 @@ class Flusher:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        mode: Mode,
+        shell: Shell,
+        scheduler: Scheduler,
+        store: Store,
+        wal: Wal,
+        cluster: ClusterState,
         log_appender: LogAppender,
+        lifecycle: Lifecycle,
         purgeable: Callable[[int], int],
         after_flush: Callable[[], None],
+        fail: Callable[[Exception], None],
     ) -> None:
         """``purgeable`` caps a purge index to retain entries that peers still need."""
-        self._replica = replica
-        self._store = replica.store
+        self._settings = settings
+        self._shell = shell
+        self._clock = shell.clock
+        self._scheduler = scheduler
+        self._store = store
+        self._wal = wal
+        self._cluster = cluster
         self._log_appender = log_appender
+        self._lifecycle = lifecycle
         self._purgeable = purgeable
         self._after_flush = after_flush
+        self._fail = fail
         self._job: FlushJob | None = None
         self._waiting: list[OnFinished] = []
         self._covered = 0
         """How many ``_waiting`` callbacks the current flush satisfies. They cannot wait
         for a clean store, because a busy member always has unflushed changes."""
-        recovery = replica.wal.recovery()
+        recovery = wal.recovery()
         self._purged_to = recovery.snapshot.index
         self._recovered_index = recovery.last_index
         """The log's end at startup, which is past the marker after an unclean exit."""
@@ -65,7 +87,7 @@ class Flusher:
         """The number of flushes so far."""
         self._flushed_puts = self._counted_puts = 0
         self.sizes = FlushSizes()
-        self.priority = FlushPriority(replica)
+        self.priority = FlushPriority(mode, shell, store)
         self._started_at = 0.0
         self._overloaded_at = inf
         """When writes began to wait for the running flush."""
@@ -75,14 +97,13 @@ class Flusher:
     def running(self) -> bool:
         return self._job is not None
 
-    def stagger(self) -> None:
+    def stagger(self, member_id: int, members: Sequence[int]) -> None:
         """Give each member its own flush interval, down to half of the configured one.
 
         A flush slows the log's syncs down. Members apply the same entries, so with equal
         intervals they would all flush at once, and leave no fast quorum.
         """
-        members = self._replica.member_ids
-        rank = sum(member < self._replica.member_id for member in members)
+        rank = sum(member < member_id for member in members)
         self._interval_share = 1 - rank / (2 * len(members)) if rank else 1.0
 
     def start_if_due(self) -> None:
@@ -92,7 +113,7 @@ class Flusher:
             # are attached by now, so the entries that they need are kept.
             self._is_starting = False
             self._save_marker_if_due()
-        now = self._replica.clock.now()
+        now = self._clock.now()
         requested = self._sync_soon or bool(self._waiting)
         if self._job is not None:
             if now < self._overloaded_at and self._store.overloaded():
@@ -104,11 +125,11 @@ class Flusher:
             self._set_sizes()
 
     def _set_sizes(self) -> None:
-        if self._replica.backend.capabilities.persistent:
+        if self._store.backend.capabilities.persistent:
             self._store.flush_limits.scale(self.sizes.due, self.sizes.room)
 
     def _adapt_sizes(self, job: FlushJob) -> None:
-        now = self._replica.clock.now()
+        now = self._clock.now()
         times = FlushTimes(
             size=self._store.flush_limits.share(job.overlay),
             started_at=self._started_at,
@@ -121,8 +142,11 @@ class Flusher:
         self._set_sizes()
 
     def _start(self) -> None:
-        replica = self._replica
-        if self._job is not None or replica.stopped or replica.installing:
+        if (
+            self._job is not None
+            or self._lifecycle.stopped
+            or self._lifecycle.installing
+        ):
             return
         if not self._store.can_flush:
             return  # Wait until the entry is fully applied.
@@ -134,19 +158,19 @@ class Flusher:
         self._sync_soon = False
         self.started += 1
         self._job_bytes = self._log_appender.bytes
-        self._started_at, self._overloaded_at = replica.clock.now(), inf
+        self._started_at, self._overloaded_at = self._clock.now(), inf
         self._log_appender.take_longest_sync_s()
         self._job = job
         self._covered = len(self._waiting)
         self.priority.on_flush_started()
         run = partial(gil.run_with_urgency, job.run, self.priority.is_urgent)
-        replica.shell.run_in_thread(run, self._on_flushed)
+        self._shell.run_in_thread(run, self._on_flushed)
 
     def _on_flushed(self, result: Exception | None) -> None:
         job, self._job = self._job, None
         assert job is not None
         self.priority.on_flush_ended()
-        if self._replica.installing:
+        if self._lifecycle.installing:
             return  # The snapshot replaces what this flush wrote.
         try:
             self._adapt_sizes(job)
@@ -155,8 +179,8 @@ class Flusher:
             self._flushed_puts += job.puts
             self._save_marker_if_due()
         except Exception as exc:
-            self._replica.fail(exc)
-            self._complete_waiting(self._replica.stop_error())
+            self._fail(exc)
+            self._complete_waiting(self._lifecycle.stop_error())
             return
         covered = self._waiting[: self._covered]
         del self._waiting[: self._covered]
@@ -164,7 +188,7 @@ class Flusher:
             done(None)
         if len(job.overlay.events) > FREE_INLINE_MAX:
             # Freeing that many objects at once would stall the loop.
-            Task(self._replica.scheduler, partial(advance, job.overlay.free())).start()
+            Task(self._scheduler, partial(advance, job.overlay.free())).start()
         self._after_flush()
 
     def _complete_waiting(self, error: ApiError | None = None) -> None:
@@ -191,7 +215,7 @@ class Flusher:
         Raises:
             StorageError: the disk failed.
         """
-        if self._replica.installing:
+        if self._lifecycle.installing:
             return  # The install is redone at the next startup.
         self._store.flush(sync=True)
         if self._store.durable_index > self._purged_to:
@@ -202,7 +226,7 @@ class Flusher:
         if self._purged_to < self._recovered_index:
             # ``LogAppender.bytes`` leaves out what earlier runs have logged.
             return True
-        settings = self._replica.settings
+        settings = self._settings
         entries = self._store.applied_index - self._purged_to
         logged = self._log_appender.bytes - self._marker_bytes
         return entries >= settings.snapshot_count or logged >= settings.snapshot_bytes
@@ -215,11 +239,10 @@ class Flusher:
 
     def _save_marker(self) -> None:
         """Write a snapshot marker at the durable index, and purge the log before it."""
-        replica = self._replica
-        wal = self._replica.wal
+        wal = self._wal
         durable = self._store.durable_index
         term = wal.term(durable)
-        conf = replica.cluster.conf_state() or ConfState()
+        conf = self._cluster.conf_state() or ConfState()
         if term is None:  # The log is external.
             self._purged_to = durable
             return
@@ -233,7 +256,7 @@ class Flusher:
         purge_index = durable
         if len(conf.voters + conf.learners) > 1:
             # Keep some entries so that slow followers can catch up without a snapshot.
-            purge_index -= replica.settings.catchup_entries
+            purge_index -= self._settings.catchup_entries
         purge_index = self._purgeable(purge_index)
         if purge_index > 0:
             wal.purge_to(purge_index)
@@ -250,7 +273,7 @@ class Flusher:
                 done(error)
                 return
             try:
-                snapshot = self._replica.backend.snapshot()
+                snapshot = self._store.backend.snapshot()
             except StorageError as exc:
                 done(ApiError(errors.Code.UNAVAILABLE, f"revstore: {exc}"))
                 return

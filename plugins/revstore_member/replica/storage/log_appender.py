@@ -27,6 +27,8 @@ LOOP_SYNC_WEIGHT = 1 / 8
 can take a few milliseconds, which should not send the next puts through the thread."""
 LOOP_SYNC_BACKOFF_FACTOR = 20
 """On a slow disk, stop syncing on the loop for a sync's duration times this factor."""
+LATE_TICKS = 2
+"""After this many ticks without a completed sync, nothing waits for it by choice."""
 
 
 class LogAppender:
@@ -44,7 +46,10 @@ class LogAppender:
         self.synced_on_loop = False
         """True if the last batch was synced on the loop."""
         self.is_late = False
-        """True while a sync is taking unusually long; set by ``Stalls``."""
+        """True while a sync is taking unusually long."""
+        self._awaited: int | None = None
+        """``_durable`` at the last tick, or None if the log was idle."""
+        self._waited_ticks = 0
         self._appended = 0
         self._durable = 0
         self._error: StorageError | None = None
@@ -79,6 +84,14 @@ class LogAppender:
         if self._error is not None:
             raise self._error
         return self._durable
+
+    def tick(self) -> None:
+        """Update ``is_late``. Counting ticks keeps a paused process from being late."""
+        awaited = None if self.idle else self._durable
+        is_stuck = awaited is not None and awaited == self._awaited
+        self._awaited = awaited
+        self._waited_ticks = self._waited_ticks + 1 if is_stuck else 0
+        self.is_late = self._waited_ticks >= LATE_TICKS
 
     def take_shortest_sync_s(self) -> float:
         """Return the time of the fastest sync since the last call; inf without one."""

@@ -42,12 +42,15 @@ from revstore.errors import (
 )
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.backend import Snapshot as Reader
-from revstore.interfaces.consensus import Message, MessageType, Snapshot
+from revstore.interfaces.consensus import Consensus, Message, MessageType, Snapshot
 from revstore.interfaces.wal import Wal
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.snapshot_inbox import Inbox, Spool
 from revstore_member.state.apply.recoveries import add_forcings
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, decode_state
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import META
 from revstore_member.state.requests import OnSnapshot
 from revstore_member.state.snapshot.format import (
@@ -242,17 +245,46 @@ class Snapshots:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        member_id: int,
+        cluster_id: int,
+        shell: Shell,
+        consensus: Consensus,
+        wal: Wal,
+        store: Store,
         inbox: Inbox,
-        receive: Callable[[Sequence[Message]], None],
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        divergence: Callable[[], str],
+        links_codec: Callable[[], SnapshotCodec | None],
         open_reader: Callable[[OnSnapshot], None],
+        receive: Callable[[Sequence[Message]], None],
+        pump: Callable[[], None],
+        reload_state: Callable[[], None],
     ) -> None:
         """``receive`` passes messages to consensus. ``open_reader`` opens a read view
-        that includes all applied entries."""
-        self._replica = replica
-        self._receive = receive
-        self._open_reader = open_reader
+        that includes all applied entries. ``links_codec`` returns None for the native
+        wire format. ``reload_state`` reloads what is derived from the store."""
+        self._settings = settings
+        self._member_id = member_id
+        self._cluster_id = cluster_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._consensus = consensus
+        self._wal = wal
+        self._store = store
         self._inbox = inbox
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._divergence = divergence
+        self._links_codec = links_codec
+        self._open_reader = open_reader
+        self._receive = receive
+        self._pump = pump
+        self._reload_state = reload_state
         self._sending: dict[int, OutgoingSnapshot] = {}
         self._retry_pauses_s: dict[int, float] = {}
         """The pause that follows each peer's next failure."""
@@ -266,8 +298,7 @@ class Snapshots:
     @property
     def codec(self) -> SnapshotCodec:
         """The wire format that the links use."""
-        links = self._replica.links
-        return (links and links.snapshot_codec) or SnapshotCodec()
+        return self._links_codec() or SnapshotCodec()
 
     def start_sending(
         self, message: Message, on_ready: Callable[[OutgoingSnapshot], None]
@@ -277,10 +308,9 @@ class Snapshots:
         ``on_ready`` is called only on success. The caller must then call
         ``finish_sending`` exactly once.
         """
-        replica = self._replica
         if previous := self._sending.get(message.to):
             previous.is_obsolete = True
-        outgoing = OutgoingSnapshot(message, replica.applied)
+        outgoing = OutgoingSnapshot(message, self._progress.applied)
         self._sending[message.to] = outgoing
 
         def on_reader(reader: Reader | ApiError) -> None:
@@ -288,7 +318,7 @@ class Snapshots:
                 self.finish_sending(outgoing, reader.message)
                 return
             try:
-                outgoing.begin(reader, replica.cluster_id, self.codec)
+                outgoing.begin(reader, self._cluster_id, self.codec)
             except RevstoreError as exc:
                 reader.close()
                 self.finish_sending(outgoing, f"{exc}")
@@ -297,10 +327,10 @@ class Snapshots:
             LOG.info("sending a snapshot", to=f"{message.to:x}", index=index)
             on_ready(outgoing)
 
-        if replica.outvoted:
+        if self._divergence():
             # Consensus is in the middle of its output, so report the failure later.
-            refuse = partial(self.finish_sending, outgoing, replica.outvoted)
-            replica.shell.schedule(refuse)
+            refuse = partial(self.finish_sending, outgoing, self._divergence())
+            self._shell.schedule(refuse)
         else:
             self._open_reader(on_reader)
 
@@ -310,44 +340,43 @@ class Snapshots:
 
     def is_current(self, outgoing: OutgoingSnapshot) -> bool:
         """Return whether the snapshot is still needed."""
-        replica = self._replica
-        if outgoing.is_obsolete or replica.stopped or replica.outvoted:
+        if outgoing.is_obsolete or self._lifecycle.stopped or self._divergence():
             return False
-        return replica.term == outgoing.message.term
+        return self._view.term == outgoing.message.term
 
     def finish_sending(self, outgoing: OutgoingSnapshot, failure: str = "") -> None:
         """Report a transfer's outcome. Must not be called during a ``read``."""
         outgoing.close()
-        replica, to = self._replica, outgoing.message.to
+        to = outgoing.message.to
         pause_s = self._retry_pauses_s.pop(to, 0.0)
         if failure:
-            settings = replica.settings
+            settings = self._settings
             limit_s = RETRY_TIMEOUTS_MAX * settings.election_timeout_s
             self._retry_pauses_s[to] = min(2 * pause_s or settings.heartbeat_s, limit_s)
             LOG.warn("failed to send database snapshot", to=f"{to:x}", reason=failure)
         else:
             index = outgoing.first_needed_index
-            self._retained.append((replica.clock.now() + LOG_RETENTION_S, index))
+            self._retained.append((self._clock.now() + LOG_RETENTION_S, index))
             LOG.info("sent database snapshot", to=f"{to:x}", index=index)
         if failure and pause_s:
             # A retry starts with a newer snapshot, so the log need not be retained.
             outgoing.first_needed_index = NO_INDEX
-            replica.shell.schedule(partial(self._report, outgoing, False), pause_s)
+            self._shell.schedule(partial(self._report, outgoing, False), pause_s)
         else:
             self._report(outgoing, not failure)
 
     def _report(self, outgoing: OutgoingSnapshot, ok: bool) -> None:
-        replica, to = self._replica, outgoing.message.to
+        to = outgoing.message.to
         if self._sending.get(to) is outgoing:
             del self._sending[to]
-        if outgoing.is_obsolete or replica.stopped:
+        if outgoing.is_obsolete or self._lifecycle.stopped:
             return  # Only the latest transfer is reported.
-        replica.consensus.report_snapshot(to, ok)
-        replica.shell.request_pump()
+        self._consensus.report_snapshot(to, ok)
+        self._shell.request_pump()
 
     def purgeable(self, index: int) -> int:
         """Return the last index up to ``index`` that may be purged (invariant 5)."""
-        now = self._replica.clock.now()
+        now = self._clock.now()
         self._retained = [item for item in self._retained if item[0] > now]
         needed = [outgoing.first_needed_index for outgoing in self._sending.values()]
         needed += [first for _, first in self._retained]
@@ -358,9 +387,9 @@ class Snapshots:
     def accept_offer(self, sender: int, offer: bytes) -> IncomingSnapshot:
         """Accept a peer's offer. Raises: SnapshotRejected, StorageError."""
         message, header = self._read_offer(sender, offer)
-        replica, previous = self._replica, self._incoming
-        status = replica.consensus.status()
-        if replica.stopped or replica.installing:
+        previous = self._incoming
+        status = self._consensus.status()
+        if self._lifecycle.stopped or self._lifecycle.installing:
             raise SnapshotRejected("stopping or already installing another snapshot")
         if message.term < status.term:
             raise SnapshotRejected(f"term {message.term} is older than {status.term}")
@@ -370,8 +399,8 @@ class Snapshots:
             # Consensus can reply with our last index without seeing the data.
             self._receive((message,))
             raise SnapshotRejected(f"this member already has {status.commit} entries")
-        if replica.outvoted:
-            raise SnapshotRejected(f"{replica.outvoted}, and must not be overwritten")
+        if self._divergence():
+            raise SnapshotRejected(f"{self._divergence()}, and must not be overwritten")
         if previous is not None:
             previous.is_obsolete = True
         self._offer_count += 1
@@ -382,19 +411,18 @@ class Snapshots:
         return incoming
 
     def _read_offer(self, sender: int, offer: bytes) -> tuple[Message, SnapshotHeader]:
-        replica = self._replica
         try:
             message, header = self.codec.read_offer(offer)
         except RevstoreError as exc:
             raise SnapshotRejected(f"malformed offer: {exc}") from exc
-        if header.cluster_id != replica.cluster_id:
+        if header.cluster_id != self._cluster_id:
             raise SnapshotRejected(
                 f"cluster id mismatch: got {header.cluster_id:x}, "
-                f"expected {replica.cluster_id:x}"
+                f"expected {self._cluster_id:x}"
             )
         if (
             message.type is not MessageType.SNAP
-            or (message.to, message.sender) != (replica.member_id, sender)
+            or (message.to, message.sender) != (self._member_id, sender)
             or message.snapshot != Snapshot(header.meta)
         ):
             raise SnapshotRejected("not a snapshot for this member")
@@ -402,11 +430,14 @@ class Snapshots:
 
     def finish_receiving(self, incoming: IncomingSnapshot) -> bool:
         """Hand a finished snapshot to consensus; return whether it was accepted."""
-        replica = self._replica
-        if not (incoming.is_obsolete or replica.stopped or replica.installing):
+        if not (
+            incoming.is_obsolete
+            or self._lifecycle.stopped
+            or self._lifecycle.installing
+        ):
             self._receive((incoming.message,))
-            replica.pump()
-            if replica.installing:
+            self._pump()
+            if self._lifecycle.installing:
                 return True
         self.discard(incoming)
         return False
@@ -425,7 +456,7 @@ class Snapshots:
             return False
         if incoming is not None and snapshot is incoming.message.snapshot:
             return True
-        return snapshot.meta.index <= self._replica.consensus.status().commit
+        return snapshot.meta.index <= self._consensus.status().commit
 
     # ----- installing
 
@@ -438,27 +469,27 @@ class Snapshots:
         if incoming is None or snapshot != incoming.message.snapshot:
             done(InvariantViolation("consensus accepted a snapshot we never received"))
             return
-        replica, steps = self._replica, self._install_steps(snapshot, incoming.spool)
+        steps = self._install_steps(snapshot, incoming.spool)
 
         def on_step(result: bool | Exception) -> None:
             if isinstance(result, Exception):
                 done(result)
             elif not result:
                 done(None)
-            elif replica.stopped:
+            elif self._lifecycle.stopped:
                 steps.close()
             else:
-                replica.shell.run_in_thread(partial(advance, steps), on_step)
+                self._shell.run_in_thread(partial(advance, steps), on_step)
 
-        replica.shell.run_in_thread(partial(advance, steps), on_step)
+        self._shell.run_in_thread(partial(advance, steps), on_step)
 
     def _install_steps(self, snapshot: Snapshot, spool: Spool) -> Steps[None]:
         from revstore_member.state.snapshot.install import Installation
 
         # Crash recovery relies on this order: inbox, log, backend (invariant 1).
         spool.commit()
-        self._replica.wal.save_snapshot(snapshot.meta)
-        backend, file = self._replica.backend, self._inbox.open()
+        self._wal.save_snapshot(snapshot.meta)
+        backend, file = self._store.backend, self._inbox.open()
         assert file is not None
         with closing(Installation(backend, file)) as installation:
             self._inbox.prepare_install()
@@ -470,13 +501,8 @@ class Snapshots:
 
     def adopt(self, snapshot: Snapshot) -> None:
         """Reload all state derived from the backend. Raises: StorageError."""
-        replica = self._replica
-        known = replica.store.recoveries
-        replica.store.reload()
-        add_forcings(replica.store, known)  # The sender may not have kept the record.
-        replica.hub.resync()
-        replica.lessor.reload()
-        replica.auth.reload()
-        replica.alarms.reload()
-        replica.cluster.reload()
+        known = self._store.recoveries
+        self._store.reload()
+        add_forcings(self._store, known)  # The sender may not have kept the record.
+        self._reload_state()
         LOG.info("applied snapshot", index=snapshot.meta.index)

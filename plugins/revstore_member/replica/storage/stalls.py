@@ -13,16 +13,19 @@ An outvoted member (``set_outvoted``) is kept from leading by the same rules.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 
 from revstore.common import logs
-from revstore.interfaces.consensus import Message, MessageType
+from revstore.interfaces.consensus import Consensus, Message, MessageType
 from revstore_member.replica.cluster.leadership import Leadership
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
+from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.flusher import Flusher
 from revstore_member.replica.storage.log_appender import LogAppender
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.store import Store
 
 LOG = logs.get(__name__)
 
@@ -30,8 +33,6 @@ LOG_TIMEOUTS = 1
 """Election timeouts without a completed sync, after which the log is stalled."""
 APPLY_TIMEOUTS = 2
 """The same for committed entries that wait for a flush to make room."""
-LATE_TICKS = 2
-"""After this many ticks without a completed sync, nothing waits for it by choice."""
 SLOWDOWN = 3
 """The divisor of a stalled follower's tick rate; timeouts vary by a factor of two."""
 RETRY_TIMEOUTS_MAX = 16
@@ -58,18 +59,32 @@ class Stalls:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        store: Store,
+        lessor: Lessor,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        divergence: Callable[[], str],
         log_appender: LogAppender,
         flusher: Flusher,
         applier: Applier,
         leadership: Leadership,
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._store = store
+        self._lessor = lessor
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._divergence = divergence
         self._log_appender = log_appender
         self._flusher = flusher
         self._applier = applier
         self._leadership = leadership
-        settings = replica.settings
         self._limits_s = {
             Part.LOG: LOG_TIMEOUTS * settings.election_timeout_s,
             Part.APPLY: APPLY_TIMEOUTS * settings.election_timeout_s,
@@ -90,9 +105,14 @@ class Stalls:
         self._attempts = 0
         self._retry_at = 0.0
 
+    @property
+    def description(self) -> str:
+        """The stall in words, or "" if there is none."""
+        return "" if self.part is None else DESCRIPTIONS[self.part]
+
     def is_stalled(self, part: Part) -> bool:
         """Return whether a part has been without progress for too long."""
-        waited_s = self._waited_ticks(part) * self._replica.settings.heartbeat_s
+        waited_s = self._waited_ticks(part) * self._settings.heartbeat_s
         return waited_s >= self._limits_s[part]
 
     def admits(self, message: Message) -> bool:
@@ -105,33 +125,31 @@ class Stalls:
 
     def skips_tick(self) -> bool:
         """Return whether consensus must miss the current tick (rule 2)."""
-        is_slowed = self.is_unfit and not self._replica.is_leader
+        is_slowed = self.is_unfit and not self._view.is_leader
         return is_slowed and self._ticks % SLOWDOWN != 0
 
     def tick(self, now: float) -> None:
         """Look for progress, and act on a stall."""
-        replica = self._replica
         self._ticks += 1
         self._observe()
-        self._log_appender.is_late = self._waited_ticks(Part.LOG) >= LATE_TICKS
         self._set_part(next(filter(self.is_stalled, self._waits), None))
-        self.is_unfit = self.part is not None or bool(replica.outvoted)
-        if not self.is_unfit or not replica.is_leader:
+        self.is_unfit = self.part is not None or bool(self._divergence())
+        if not self.is_unfit or not self._view.is_leader:
             self.is_muted, self._attempts, self._retry_at = False, 0, now
             return
         if self.part is not Part.FLUSH:
             # Rule 3. A holder that is waiting for a write may not get to renew.
-            replica.lessor.clock.hold()
+            self._lessor.clock.hold()
         if now >= self._retry_at and not self.is_muted:
             self._hand_over(now)
 
     def _observe(self) -> None:
-        replica, positions = self._replica, {}
+        positions = {}
         if not self._log_appender.idle:
             positions[Part.LOG] = self._log_appender.synced
-        if not replica.installing:
-            if self._applier.entries and replica.store.overloaded():
-                positions[Part.APPLY] = replica.applied
+        if not self._lifecycle.installing:
+            if self._applier.entries and self._store.overloaded():
+                positions[Part.APPLY] = self._progress.applied
             if self._flusher.running:
                 positions[Part.FLUSH] = self._flusher.started
         previous, self._waits = self._waits, {}
@@ -147,7 +165,6 @@ class Stalls:
             return
         self.count += self.part is None
         self.part = part
-        self._replica.stall = "" if part is None else DESCRIPTIONS[part]
         if part is None:
             LOG.info("storage has recovered")
         else:
@@ -155,30 +172,28 @@ class Stalls:
 
     def _hand_over(self, now: float) -> None:
         """Rule 1."""
-        replica = self._replica
         if not (successors := self._able_successors()):
             return
-        reason = replica.outvoted or "storage has stalled"
-        if not replica.consensus.capabilities.transfer_leader:
+        reason = self._divergence() or "storage has stalled"
+        if not self._consensus.capabilities.transfer_leader:
             LOG.warn(f"giving up leadership because {reason}")
             self.is_muted = True
             return
         # A successor refuses if it has stalled too, so try them in turn.
         target = successors[self._attempts % len(successors)]
         timeouts = min(2**self._attempts, RETRY_TIMEOUTS_MAX)
-        self._retry_at = now + timeouts * replica.settings.election_timeout_s
+        self._retry_at = now + timeouts * self._settings.election_timeout_s
         self._attempts += 1
         LOG.warn(f"handing over because {reason}", to=f"{target:x}")
         self._leadership.hand_over(target)
 
     def _able_successors(self) -> list[int]:
         """Return the members that could lead, or none if an election would fail."""
-        replica = self._replica
         # If the others have not stored what we cannot apply, they are no better off.
-        index = 0 if self.part in (None, Part.FLUSH) else replica.applied + 1
+        index = 0 if self.part in (None, Part.FLUSH) else self._progress.applied + 1
         successors = self._leadership.successors(index)
-        if replica.has_external_log:
+        if self._consensus.capabilities.external_log:
             return successors
-        voters = replica.consensus.status().conf_state.voters
+        voters = self._consensus.status().conf_state.voters
         votes = len(successors) + (self.part is not Part.LOG)  # A vote must be synced.
         return successors if votes > len(voters) // 2 else []

@@ -35,7 +35,7 @@ def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
     """Proposals that arrive during a sync are queued without requesting a pump."""
     shell.serve(mode=Mode(wakes_shell=True))
     replica = shell.replica
-    with mock.patch.object(shell, "request_pump") as request_pump:
+    with mock.patch.object(shell.replica.shell, "request_pump") as request_pump:
         first = shell.put(b"a")
         assert request_pump.call_count == 1
         replica.pump()
@@ -82,7 +82,7 @@ def test_proposals_go_to_the_log_at_once_under_a_light_load(shell, lone_puts, qu
 def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -> None:
     """Nothing wakes the shell after a sync, so each batch has to request a pump."""
     shell.serve()
-    with mock.patch.object(shell, "request_pump") as request_pump:
+    with mock.patch.object(shell.replica.shell, "request_pump") as request_pump:
         shell.put(b"a")
         shell.replica.pump()
         shell.put(b"b")
@@ -167,6 +167,7 @@ class FakeReplica:
         self.queued_proposals = self.pending_proposals = 0
         self.is_only_member = True
         self.has_background_work = False
+        self.member_summary = self.progress = self
         self.log_appender = mock.Mock(synced_on_loop=True)
         self.pumps: list[bool] = []
 

@@ -19,7 +19,7 @@ def shell(shell, request):
     """Return a member with a running flush, whose shell pumps only on request."""
     mode = Mode(uses_steps=True, yields_to_flushes=getattr(request, "param", True))
     shell.serve(mode=mode, flush_events=FLUSH_EVENTS)
-    shell.request_pump = lambda: shell.schedule(shell.replica.pump)
+    shell.replica.shell.request_pump = lambda: shell.schedule(shell.replica.pump)
     start_flush(shell)
     replace_flush(shell)
     return shell

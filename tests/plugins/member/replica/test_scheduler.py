@@ -121,7 +121,7 @@ def test_no_step_between_the_iterations_of_a_write(shell, writes):
     replica = shell.serve(mode=mode)
     pump = Pump(shell, mode)
     pump.attach(replica)
-    shell.request_pump = pump.request
+    replica.shell.request_pump = pump.request
     steps = []
     replica.make_chore(lambda: not steps.append(None)).start()
 

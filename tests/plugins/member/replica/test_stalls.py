@@ -173,7 +173,7 @@ def test_stalled_members_elect_a_leader_at_last(cluster: VirtualCluster) -> None
 def test_requests_to_a_stalled_member_time_out(cluster: VirtualCluster) -> None:
     """Reads and queued writes do not wait for the disk forever."""
     member = cluster["b"]
-    member.replica.mode = Mode(uses_steps=True, wakes_shell=True)
+    member.replica.proposer._mode = Mode(uses_steps=True, wakes_shell=True)
     with stalled(member):
         cluster["a"].write(b"k")
         calls = [put(member), member.call("KV/Range", r.RangeRequest(key=b"k"))]
