@@ -6,6 +6,7 @@ calls over the budget, the slowest and the largest of each second are logged any
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import Any
 
@@ -27,8 +28,12 @@ SUMMARY_DELAY_S = 1.0
 RECORD_MARGIN = 1.2
 """A call replaces the slowest or largest one only if it exceeds it by this factor.
 In a queue, every call is a little slower than the one before."""
-EDGE_BYTES = 128
-"""A response's counts are within this distance of one of its ends."""
+_KV_SERVICE = "/etcdserverpb.KV/"
+_COUNT_FIELD = re.compile(rb"\x20([\x80-\xff]*[\x00-\x7f])\Z")
+"""The tag and the varint of ``RangeResponse.count``, which ends the response."""
+_COUNT_FIELD_BYTES_MAX = 11
+_OUTCOME_TAG = b"\x10"
+"""The tag of both ``DeleteRangeResponse.deleted`` and ``TxnResponse.succeeded``."""
 
 
 class SlowLog:
@@ -37,7 +42,7 @@ class SlowLog:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._budget = logs.LineBudget()
-        self._held: dict[str, tuple[Finished, bytes, float]] = {}
+        self._held: dict[str, tuple[Finished, int, float]] = {}
         """The slowest and the largest call over the budget."""
         self._slowest_s, self._largest = -1.0, -1.0
         self.count = 0
@@ -67,9 +72,8 @@ class SlowLog:
     def add(self, call: Finished, response: bytes) -> None:
         """Log a slow call now, later or never."""
         self.count += 1
-        if len(response) > 2 * EDGE_BYTES:
-            response = response[:EDGE_BYTES] + response[-EDGE_BYTES:]
-        item = call, response, self._replica.wall_now() - call.seconds
+        started_at = self._replica.wall_now() - call.seconds
+        item = call, _outcome(call, response), started_at
         if self._budget.take(self._replica.clock.now()):
             self._write(*item)
             return
@@ -89,11 +93,11 @@ class SlowLog:
             self._reported = self.count
             LOG.warn("too many slow requests to log", dropped=dropped)
 
-    def _write(self, call: Finished, response: bytes, started_at: float) -> None:
+    def _write(self, call: Finished, outcome: int, started_at: float) -> None:
         self._reported += 1
         settings, request = self._replica.settings, call.parse()
         content = "" if request is None else request_text(request)
-        request_count, response_count = _counts(call, request, response)
+        request_count, response_count = _counts(request, outcome)
         took = format_seconds(round(call.seconds, 6))
         fields: dict[str, Any] = {"took": took, "remote": call.address}
         fields["user"] = call.user
@@ -129,34 +133,40 @@ class SlowLog:
             LOG.warn("request stats", **fields)
 
 
-def _counts(call: Finished, request: Message | None, edges: bytes) -> tuple[int, int]:
-    """Return etcd's request and response counts, which are -1 outside of KV.
-
-    ``edges`` holds both ends of the response. Parsing all of it could take seconds.
-    """
+def _counts(request: Message | None, outcome: int) -> tuple[int, int]:
+    """Return etcd's request and response counts, which are -1 outside of KV."""
     if isinstance(request, rpc_pb2.PutRequest):
         return 1, 0
-    if isinstance(request, rpc_pb2.DeleteRangeRequest):
-        return 0, _field_after_header(edges, 2)
     if isinstance(request, rpc_pb2.TxnRequest):
-        succeeded = _field_after_header(edges, 2)
-        return len(request.success if succeeded else request.failure), 0
-    if not isinstance(request, rpc_pb2.RangeRequest):
-        return -1, -1
-    if call.method == "RangeStream" and call.response_bytes <= EDGE_BYTES:
-        edges = edges[2:]  # The tag and length of the nested RangeResponse.
-    if call.error or len(edges) <= 2 + edges[1]:  # There is only a header.
-        return 0, 0
-    # The count is the last field; only the last byte of a varint is below 0x80.
-    start = len(edges) - 1
-    first = max(len(edges) - 9, 0)  # A count has at most nine bytes.
-    while start > first and edges[start - 1] >= 0x80:
-        start -= 1
-    # The zero ends the number even if the response has no count.
-    return 0, read_varint(edges + b"\0", start)[0]
+        return len(request.success if outcome else request.failure), 0
+    if isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.DeleteRangeRequest):
+        return 0, outcome
+    return -1, -1
 
 
-def _field_after_header(response: bytes, number: int) -> int:
-    """Return a varint field that follows the header, which is under 128 bytes long."""
-    rest = response[2 + response[1] :] if response else b""
-    return read_varint(rest, 1)[0] if rest[:1] == bytes([number << 3]) else 0
+def _outcome(call: Finished, response: bytes) -> int:
+    """Return a response's ``count``, ``deleted`` or ``succeeded``, or else 0.
+
+    Parsing a large response could block the loop for seconds, so this reads only the
+    one field. Protobuf omits it if it is 0.
+    """
+    if call.error or not response or not call.path.startswith(_KV_SERVICE):
+        return 0
+    if call.method in ("DeleteRange", "Txn"):
+        end = _header_end(response, 0)
+        has_field = response.startswith(_OUTCOME_TAG, end)
+        return read_varint(response, end + 1)[0] if has_field else 0
+    if call.method not in RANGES:
+        return 0
+    start = 0
+    if call.method == "RangeStream":  # Its last message wraps a RangeResponse.
+        _, start = read_varint(response, 1)
+    fields = memoryview(response)[_header_end(response, start) :]
+    count = _COUNT_FIELD.search(fields[-_COUNT_FIELD_BYTES_MAX:])
+    return read_varint(count[1], 0)[0] if count else 0
+
+
+def _header_end(response: bytes, start: int) -> int:
+    """Return the position after the header, which is a response's first field."""
+    size, position = read_varint(response, start + 1)
+    return position + size

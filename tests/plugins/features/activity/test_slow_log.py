@@ -63,7 +63,7 @@ def test_fields(member, logged, method, request_, counts, content):
     assert SECRET.decode() not in str(line)
 
 
-@pytest.mark.parametrize("keys", [0, 1, 5, 6, 7, 8, 200])
+@pytest.mark.parametrize("keys", [0, 1, 5, 6, 7, 8, 32, 200])
 def test_range_stream(member, logged, keys):
     """A stream of any length is logged once, with the size of all its messages."""
     if keys:
