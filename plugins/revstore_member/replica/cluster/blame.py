@@ -1,4 +1,4 @@
-"""The one rule for which members are wrong when their data differs."""
+"""Decides by majority which members are wrong when their data differs."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def blame(values: Mapping[int, Hashable], voters: Collection[int]) -> Blame:
 def find_majority(values: Mapping[int, Hashable], voters: Collection[int]) -> set[int]:
     """Return the members with the value that most of the voters share, if there is one.
 
-    Learners have no say, because each starts as a copy of the leader. A voter without a
-    value has none either, but still counts toward the size of a majority.
+    Learners do not count, because each starts as a copy of the leader. A voter without a
+    value supports no side, but still counts toward the size of a majority.
     """
     groups: dict[Hashable, set[int]] = {}
     for member, value in values.items():

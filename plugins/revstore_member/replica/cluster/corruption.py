@@ -9,10 +9,10 @@ Invariants:
    Otherwise it is raised for the whole cluster.
 3. The leader does a linearizable read first, to make sure that its own data is current.
 4. Unresponsive members are skipped. Hashing never blocks the loop.
-5. A member that cannot hash its data stops. If it reports the failure instead, as older
-   releases do, it counts as corrupt.
-6. A member without the compaction check keeps the hashes of compactions only once a peer
-   asks for one, or may do so. The check skips a member that has none.
+5. A member that cannot hash its data stops. If it responds with a storage error or an
+   internal error instead, it counts as corrupt.
+6. If a member has the compaction check turned off, it records the hashes of compactions
+   only once a peer has asked for one, or might. The check skips a member that has none.
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ class Corruption:
         self._checking = False
         self._checked_compaction = 0
         self.hashing_s = 0.0
-        """The time that hashes have taken so far."""
+        """The total time spent on hashing."""
         now = shell.clock.now()
         self._check_at = now + settings.corrupt_check_s
         self._compaction_check_at = now + settings.compact_hash_check_s

@@ -1,10 +1,11 @@
-"""Ignores members that have this cluster's IDs, but continue another history.
+"""Ignores members that have this cluster's IDs, but a different log history (a fork).
 
-Raft takes entries with the same index and term to be equal, so it would merge the two
-histories unnoticed. There are two ways to get such members:
+Raft assumes that two entries with the same index and term are equal, so it would merge
+the two histories without noticing. A fork has one of two causes:
 
-1. A majority starts over with new logs, empty or restored from the backup that the
-   cluster once started from. Its leader's log ID is not the one that it has published.
+1. A majority restarts with new logs, either empty or restored from the backup that the
+   cluster first started from. Their leader then sends a log ID that differs from the
+   one in our member list.
 2. ``--force-new-cluster`` removes members that are still running.
 """
 
@@ -20,24 +21,27 @@ LOG = logs.get(__name__)
 
 
 class Forks:
-    """Filters the messages for consensus."""
+    """Drops the messages of a fork before consensus sees them."""
 
     def __init__(
         self, cluster: ClusterState, progress: ApplyProgress, forced_index: int
     ) -> None:
+        """``forced_index`` ends the removals of ``--force-new-cluster``; 0 without it."""
         self._cluster = cluster
         self._progress = progress
         self._log_ids: dict[int, int] = {}
         """The log ID that each member sent last, if it needs no further check."""
         self._started_over: set[int] = set()
+        """The members whose log ID differs from the member list (cause 1)."""
         self._reported: set[int] = set()
         self._forced_index = forced_index
-        """The last forced removal, until ``_forced_out`` is known."""
+        """Reset to 0 once ``_forced_out`` is known."""
         self._forced_out: frozenset[int] = frozenset()
+        """The members that ``--force-new-cluster`` has removed (cause 2)."""
 
     @property
     def is_forcing(self) -> bool:
-        """True until this member has applied the removals that it was forced to make."""
+        """True until this member has applied the removals of ``--force-new-cluster``."""
         return self._progress.applied < self._forced_index
 
     def admits(self, message: Message) -> bool:
@@ -49,9 +53,11 @@ class Forks:
                 return False
             self._forced_out = frozenset(self._cluster.removed())
             self._forced_index = 0
+        # Members send their log ID in the ``vote`` field.
         if message.vote and message.vote != self._log_ids.get(sender):
             self._check_log_id(sender, message.vote)
-        # As a follower, such a member does no harm, and learns that it must stop.
+        # Drop only a leader's messages. As a follower, such a member is harmless, and
+        # finds out from our log that it must stop.
         if sender in self._started_over and message.type in REPLICATION_TYPES:
             self._report(sender)
             return False

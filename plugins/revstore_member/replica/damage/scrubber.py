@@ -1,4 +1,4 @@
-"""The background scrub: reads all stored data, so that damage does not lie dormant.
+"""The background scrub: reads all stored data, to find damage that no request reads.
 
 A pass verifies every row of the backend, then the entries that the log retains. The
 first one starts when the member does. The scrub runs in short steps, within
@@ -28,7 +28,7 @@ STEPS_PER_HEARTBEAT_MAX = 16
 STEP_ROWS = 256
 STEP_LOG_ENTRIES = 64
 STEP_LOG_BYTES = 64 << 10
-"""The log belongs to the loop, so its steps are smaller."""
+"""The log can be read only on the loop, so its steps are smaller."""
 
 
 def verify_rows(backend: Backend) -> None:
@@ -70,8 +70,9 @@ class Scrubber:
         self._due_at = clock.now()
         self._task = make_chore(self._step_if_due, is_patient=True)
         self.passes = 0
+        """Completed passes since the member started."""
         self.bytes = 0
-        """Completed passes and verified bytes since the member started."""
+        """Verified bytes since the member started."""
         self.progress = 0.0
         """The fraction of the rows that the current or last pass has verified."""
         self.completed_at = 0.0
@@ -82,7 +83,7 @@ class Scrubber:
         settings = self._settings
         if not settings.scrub_interval_s or self._lifecycle.installing:
             return
-        # Unused time is not saved up.
+        # A scrub that has fallen behind must not catch up in a burst.
         self._due_at = max(self._due_at, now - settings.heartbeat_s)
         if self._due_at <= now:
             self._task.start()
@@ -124,7 +125,7 @@ class Scrubber:
                     raise finding.error()
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
                 self.bytes += scrub.bytes - verified
-        # Later entries may still be replaced. The log verifies what it reads.
+        # Reading an entry verifies it. Skip unapplied ones, which may still be replaced.
         index, end = 0, min(self._progress.applied, wal.last_index()) + 1
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(

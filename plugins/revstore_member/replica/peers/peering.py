@@ -240,7 +240,7 @@ class Peering(PeerHandler, Links):
         """Return whether a snapshot must replace a message with the index 0.
 
         A new member would replay a log that etcd has started by etcd's rules. Our state
-        may come from a release that replayed it by the legacy rules (``apply.rules``).
+        may come from a replay by the legacy rules (``apply.rules``).
         """
         return message.type is MessageType.APP and any(
             is_from_etcd(entry.data) for entry in message.entries

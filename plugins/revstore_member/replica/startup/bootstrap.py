@@ -170,7 +170,7 @@ def open_member(
 
     A newly created data directory is removed on failure. If ``threaded`` is true, the
     log gets its own thread. ``unix_time`` is used only to derive IDs. ``on_batch`` is
-    called while an earlier release's data is converted. ``is_force_chosen`` says that
+    called while data in an older format is converted. ``is_force_chosen`` says that
     ``force_new_cluster`` is the operator's choice for this very start.
 
     Raises:

@@ -148,7 +148,7 @@ class DataDir:
         )
 
     def _keep(self) -> None:
-        """From here on, ``close`` has nothing to roll back."""
+        """Keep the directory: from now on, ``close`` rolls nothing back."""
         self._unfinished = self._new_lock = False
         self._new_directories.clear()
 
@@ -199,7 +199,7 @@ class DataDir:
             write_file(subdir / ID_FILE, directory_id)
 
     def complete(self) -> None:
-        """Accept the directory: finish creating or mend it, and mark it as open.
+        """Accept the directory: finish creating or repair it, and mark it as open.
 
         This must be called before any write is acknowledged. Raises: StorageError.
         """
@@ -217,9 +217,9 @@ class DataDir:
         with suppress(OSError):  # The next start tries again.
             self.drop_other_backend()
         with suppress(OSError):  # A full disk must not prevent a start.
-            self._mend()
+            self._repair_small_files()
 
-    def _mend(self) -> None:
+    def _repair_small_files(self) -> None:
         """Rewrite the small files that are damaged, lost or in an older format."""
         stored = read_manifest(self.path)
         manifest = mark_manifest(stored)
@@ -286,7 +286,8 @@ class DataDir:
     def switch_backend(self, name: str) -> None:
         """Make the second backend the store, atomically. Close the directory next."""
         manifest = read_manifest(self.path)
-        # The spare overrides the manifest, so that must stand alone for the switch.
+        # The spare overrides the manifest, so first repair the manifest and delete the
+        # spare. One rename then makes the switch.
         write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
         (self.path / SPARE).unlink(missing_ok=True)
         sync_directory(self.path / MEMBER)
@@ -300,7 +301,7 @@ class DataDir:
         record = self.path / CONVERTING
         if not record.exists():
             return
-        sync_directory(self.path)  # The switch must not be lost after the old files.
+        sync_directory(self.path)  # Make the switch durable before deleting files.
         names = record.read_text(errors="replace").splitlines()
         in_use = (self.backend_path.resolve(), self.wal_path)
         for place in filter(Path.is_dir, list_contents(self.path / MEMBER)):
@@ -312,7 +313,7 @@ class DataDir:
     def _drop_backend(self, place: Path, *, is_old: bool) -> None:
         paths = self._backend_files(place)
         if is_old and (place.is_symlink() or place.is_mount()):
-            # Over time, a disk may have got other directories, such as an archive.
+            # The disk may also hold other directories, such as an archive.
             for kept in list(filter(Path.is_dir, paths)):
                 LOG.warn(f"kept {kept}; delete it if it belongs to the old backend")
                 paths.remove(kept)
@@ -332,7 +333,7 @@ class DataDir:
 
 
 def _warn_if_nested(path: Path) -> None:
-    """The path is probably off by a level, but programs may nest stores on purpose."""
+    """Warn, because the path is probably a mistake. Programs may nest stores on purpose."""
     for other in nested_stores(path):
         relation = "is inside" if other in path.parents else "contains"
         LOG.warn(
@@ -396,7 +397,7 @@ def _clear_directory(directory: Path, paths: list[Path]) -> None:
 
 
 def _clear_member(member: Path, directory_id: str) -> None:
-    """Remove the directory, except for the links and mount points that place it."""
+    """Remove the directory, except for its symbolic links and mount points."""
     for part in filter(Path.is_dir, list_contents(member)):
         if not part.is_symlink() or _read_id(part) == directory_id:
             _clear_directory(part, list_contents(part))

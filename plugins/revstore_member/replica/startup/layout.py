@@ -16,7 +16,7 @@ module in parentheses owns the file::
                 directory.id     the same
             converting       both backends of a conversion, until one is gone (datadir)
             snapshot.*       a snapshot that is being received (snapshot_inbox)
-            archive.json     the member's place in the archive (revstore_archive)
+            archive.json     the member's position in the archive (revstore_archive)
             archive.times    the times of its recent entries (revstore_archive)
 
         <notes>              one file for each name in NOTES, below
@@ -58,19 +58,19 @@ DIVERGED = "diverged"
 MIGRATED = "migrated"
 """The data comes from etcd, and has not been compared with the peers' yet."""
 OUTVOTED = "outvoted"
-"""The aspects in which a majority has other data."""
+"""The member's data differs from the majority's. The note lists the kinds that differ."""
 
 # ----- automatic membership; see docs/design/auto-membership.md
 
 REMOVED = "removed.json"
-"""The ``Contacts`` of a member that has left its cluster."""
+"""The member was removed from its cluster. The note has its last ``Contacts``."""
 FORCED = "forced"
-"""The highest number that ``--force-new-cluster-once`` has had."""
+"""The highest value of ``--force-new-cluster-once`` so far, so that each acts once."""
 
 # ----- copies and forced recoveries; see docs/design/identity.md
 
 DEPLOYMENT = "deployment.json"
-"""The token and peer URLs with which the member last ran as the original."""
+"""The member's last cluster token and peer URLs. With others, this may be a copy."""
 FORCE_FLAG = "force-flag.json"
 """Records whether the last start had ``--force-new-cluster``."""
 

@@ -1,6 +1,6 @@
 """The manifest of a data directory, and its spare copy.
 
-The spare has a checksum. It stands in for a manifest that is lost or damaged.
+The spare has a checksum. It replaces a manifest that is lost or damaged.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ def is_intact(path: Path) -> bool:
 
 
 def is_foreign(actual: object, expected: object) -> bool:
-    """Return True if an ID is another directory's, rather than equal or damaged."""
+    """Return True if an ID is another directory's, rather than equal or damaged.
+
+    IDs are random, so one that differs in at most two digits counts as damaged.
+    """
     if not isinstance(actual, str) or not _ID.fullmatch(actual):
         return False
     return (

@@ -28,7 +28,7 @@ can take a few milliseconds, which should not send the next puts through the thr
 LOOP_SYNC_BACKOFF_FACTOR = 20
 """On a slow disk, stop syncing on the loop for a sync's duration times this factor."""
 LATE_TICKS = 2
-"""After this many ticks without a completed sync, nothing waits for it by choice."""
+"""A sync is late after this many ticks. Optional waits for it are then skipped."""
 
 
 class LogAppender:

@@ -1,14 +1,15 @@
-"""Detects storage that has stopped making progress, and keeps it from leading.
+"""Detects storage that has stopped making progress, and keeps that member from leading.
 
-Heartbeats do not wait for the disk, so consensus alone would keep a stalled leader in
-office forever. See docs/design/stalls.md. The rules use only the consensus contract:
+Heartbeats do not wait for the disk, so Raft alone would never replace a leader whose
+disk hangs. See docs/design/stalls.md. The rules work with any consensus plugin:
 
-1. A stalled leader hands over, provided that the others can do better without it.
-2. A stalled follower refuses a handover, and its election timer runs slowly. It only
-   campaigns after the healthy members have had their turn.
+1. A stalled leader transfers leadership, if the others can make progress without it.
+2. A stalled follower rejects such a transfer, and its election timer runs slowly, so
+   that a healthy member campaigns first.
 3. Leases do not age while the leader is stalled.
 
-An outvoted member (``set_outvoted``) is kept from leading by the same rules.
+The same rules apply to a member whose data differs from the majority's
+(``Replica.set_outvoted``).
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ LOG_TIMEOUTS = 1
 APPLY_TIMEOUTS = 2
 """The same for committed entries that wait for a flush to make room."""
 SLOWDOWN = 3
-"""The divisor of a stalled follower's tick rate; timeouts vary by a factor of two."""
+"""A stalled follower uses one tick in this many. Election timeouts vary by a factor of
+two, so even its shortest one is longer than those of the healthy members."""
 RETRY_TIMEOUTS_MAX = 16
-"""Longest pause between two handovers. Writes wait during each attempt."""
+"""Longest back-off between two transfers, in election timeouts. Each blocks writes."""
 
 
 class Part(StrEnum):
@@ -55,7 +57,7 @@ DESCRIPTIONS = {
 
 
 class Stalls:
-    """Watches a member's storage. It counts ticks, so a pause is not a stall."""
+    """Watches a member's storage. It counts ticks, so a paused process is no stall."""
 
     def __init__(
         self,
@@ -93,13 +95,13 @@ class Stalls:
         }
         self._ticks = 0
         self._waits: dict[Part, tuple[int, int]] = {}
-        """For each busy part, its position and the tick at which it got there."""
+        """For each busy part, a counter of its progress and the tick of its last change."""
         self.part: Part | None = None
         """The stalled part, or the most urgent of several."""
         self.count = 0
         """The number of stalls so far."""
         self.is_unfit = False
-        """True while this member should not lead: it is stalled or outvoted."""
+        """True while this member should not lead: it is stalled or has diverged."""
         self.is_muted = False
         """True while this leader sends nothing, so that the others elect a new one."""
         self._attempts = 0
@@ -120,7 +122,7 @@ class Stalls:
         return message.type is not MessageType.TIMEOUT_NOW
 
     def unmuted(self, messages: Sequence[Message]) -> Sequence[Message]:
-        """Return what a muted leader still sends: consensus awaits a SNAP's outcome."""
+        """Return the SNAP messages, because consensus waits for the outcome of each."""
         return [message for message in messages if message.type is MessageType.SNAP]
 
     def skips_tick(self) -> bool:
@@ -138,7 +140,7 @@ class Stalls:
             self.is_muted, self._attempts, self._retry_at = False, 0, now
             return
         if self.part is not Part.FLUSH:
-            # Rule 3. A holder that is waiting for a write may not get to renew.
+            # Rule 3. A client that is blocked on a write may be unable to renew.
             self._lessor.clock.hold()
         if now >= self._retry_at and not self.is_muted:
             self._hand_over(now)
@@ -171,7 +173,7 @@ class Stalls:
             LOG.warn("storage has stalled; check the disk", reason=DESCRIPTIONS[part])
 
     def _hand_over(self, now: float) -> None:
-        """Rule 1."""
+        """Transfer leadership, or else go silent so that the others elect (rule 1)."""
         if not (successors := self._able_successors()):
             return
         reason = self._divergence() or "storage has stalled"
@@ -189,7 +191,7 @@ class Stalls:
 
     def _able_successors(self) -> list[int]:
         """Return the members that could lead, or none if an election would fail."""
-        # If the others have not stored what we cannot apply, they are no better off.
+        # A successor must have the entry that blocks us, or its disk is stuck as well.
         index = 0 if self.part in (None, Part.FLUSH) else self._progress.applied + 1
         successors = self._leadership.successors(index)
         if self._consensus.capabilities.external_log:
