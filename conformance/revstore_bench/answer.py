@@ -55,7 +55,7 @@ def _for_disk(disk: str, run: Run) -> str:
 
 
 def _release(run: Run) -> str:
-    """Return a note such as " (revstore 0.5.0)", if the release is known."""
+    """Return the note " (revstore VERSION)", if the release is known."""
     version = run.machine.get("revstore")
     return f" (revstore {version})" if version else ""
 

@@ -25,7 +25,6 @@ def of_machines(first: Mapping[str, str], second: Mapping[str, str]) -> list[str
 
     Versions of software may differ: their effect is what a baseline is for.
     """
-    first, second = _with_file_system(first), _with_file_system(second)
     keys = [k for k in (*HARDWARE, *PROCEDURE) if first.get(k) != second.get(k)]
     times = [_number(machine.get(host.SYNC, "")) for machine in (first, second)]
     if min(times) and max(times) > SYNC_RATIO_MAX * min(times):
@@ -33,12 +32,6 @@ def of_machines(first: Mapping[str, str], second: Mapping[str, str]) -> list[str
     return [
         _pair(key, first.get(key, UNKNOWN), second.get(key, UNKNOWN)) for key in keys
     ]
-
-
-def _with_file_system(machine: Mapping[str, str]) -> Mapping[str, str]:
-    """Up to release 0.6.0, the file system followed the operating system's name."""
-    _, _, kind = machine.get("system", "").partition(", ")
-    return {host.FILE_SYSTEM: kind, **machine} if kind else machine
 
 
 def _number(text: str) -> float:

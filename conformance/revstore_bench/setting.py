@@ -61,7 +61,7 @@ def _contenders(run: Run) -> list[Row]:
         for row in rows or [("-", "-", "-")]:
             table.append([*head, *row])
             head = ["", ""]
-    # The files of earlier releases have the versions among the machine's details.
+    # A file that lists no plugins has the versions among the machine's details.
     return table if any(plugins.values()) else [row[:2] for row in table]
 
 

@@ -40,8 +40,6 @@ GET_REQUEST = rpc_pb2.RangeRequest(key=b"bench")
 GETS = Workload(mix={"get": 1})
 RENEW_S = 10.0
 STREAMS_PER_CLIENT = 100
-BASELINE_VARIABLE = "REVSTORE_BENCH_BASELINE"
-"""Names an earlier release's ``revstore`` program, and enables its benchmark."""
 
 TARGETS = (
     Target("tool-puts", at_least=1.8),
@@ -61,7 +59,6 @@ TARGETS = (
     Target("start", "cpu_s", at_most=0.5, subject="revstore"),
     *(Target("shapes", f"rate during {load}", at_least=1.2) for load in shapes.LOADS),
     Target("shapes", "memory_mb during load", at_most=1),
-    Target("baseline", f"cpu_us during {shapes.BaselineBenchmark.LOAD}", at_most=1.4),
     Target("many-rows", "cpu_s during compaction", at_most=2),
     Target("many-rows", "cpu_s during backup", at_most=2.5),
     Target("many-rows", "cpu_s during restore", at_most=2.5),
@@ -148,9 +145,6 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     entries: list[Entry] = [(bench, subjects) for bench in benchmarks]
     catch_up = lagging_watchers.LaggingWatchersBenchmark(int(40_000 * scale))
     entries.append((catch_up, [*subjects, Subject("revstore-rocksdb", "rocksdb")]))
-    if program := os.environ.get(BASELINE_VARIABLE):
-        baseline = Subject(shapes.BASELINE, "lmdb", program=(program,))
-        entries.append((shapes.BaselineBenchmark(scale), [subjects[0], baseline]))
     return entries
 
 

@@ -24,7 +24,7 @@ async def observe_members(client: AsyncClient, seconds: float) -> Observation:
     """Return the calls that all members serve during this time.
 
     Raises:
-        ActivityUnsupported: the server is etcd, or an earlier revstore.
+        ActivityUnsupported: the server does not sample its calls; etcd does not.
         ApiError: the user does not have the root role.
         Unavailable: no member responds.
     """

@@ -18,7 +18,6 @@ from revstore_bench.subjects import Subject
 from revstore_bench.tables import Target, target_table
 from tests.support.bench import LMDB, run
 from tests.support.etcd import needs_etcd
-from tests.support.process import REVSTORE
 
 
 @pytest.fixture(autouse=True)
@@ -57,14 +56,10 @@ def test_a_shape_must_have_its_effect(tmp_path):
 
 
 @pytest.mark.slow
-def test_start_and_baseline(tmp_path):
-    """The start costs CPU time, and a baseline server is sent its own load."""
+def test_start_costs_cpu_time(tmp_path):
+    """The benchmark measures a restart of the server."""
     (start,) = run(vs_etcd.StartBenchmark(100), tmp_path / "start", LMDB)
     assert min(start.values("cpu_s")) > 0
-    bench = shapes.BaselineBenchmark(0.005)
-    baseline = Subject(shapes.BASELINE, "lmdb", program=(str(REVSTORE),))
-    assert [r.problem for r in run(bench, tmp_path, LMDB, baseline)] == ["", ""]
-    assert [bench.load(s, bench.LOAD).path for s in (LMDB, baseline)] == [TXN, PUT]
 
 
 def test_shapes_are_reported(capsys):
