@@ -17,8 +17,8 @@ CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 """Cluster versions must end in .0; even etcd 3.7.1 rejects a version of 3.7.1."""
 
 DIRECTORY_FORMAT = 2
-"""Version of the data directory. Since 2, its log may hold entries that were applied by
-etcd's rules, which earlier releases would replay to another state."""
+"""Version of the data directory. In format 2, its log may hold entries that were applied
+by etcd's rules. A program that knows only format 1 would replay them to another state."""
 ROW_FORMAT = 3
 """Version of the rows in the backend; ``revstore version`` calls it the data format."""
 

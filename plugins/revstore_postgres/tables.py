@@ -1,7 +1,7 @@
 """Finds the schema of a store's tables, and runs statements on them.
 
-A new store goes into the first schema on the search path. A member that has data also
-looks for its own store in the later schemas, where an earlier release may have put it.
+A new store goes into the first schema on the search path. An existing one may be in a
+later schema, so a member that has data also looks for its own store there.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ class Feed(ABC):
         return frozenset(self.deployment.peer_urls)
 
     def has_etcd_rules(self) -> bool:
-        """Return whether releases before 0.5 would misapply entries. Raises: nothing.
+        """Return whether etcd's apply rules hold, not the legacy ones. Raises: nothing.
 
         The result is at least as new as the entries that were delivered.
         """

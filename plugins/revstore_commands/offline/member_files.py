@@ -84,7 +84,7 @@ class MemberFiles:
             self.log = stack.enter_context(self._open_log(options))
             self.recovery = self.log.recovery()
         except CorruptionError as exc:
-            # The log may have been moved, and release 0.1 did not record its place.
+            # The log may have been moved, and not every manifest records its place.
             is_missing = not self.wal_path.exists()
             hint = "; if the log is elsewhere, pass --wal-dir" if is_missing else ""
             self.problems.append(f"{exc}{hint}")

@@ -59,8 +59,9 @@ def restore_to_external_log(
         drop_nospace(Alarms(store))
         record_restore(store, note, is_exact=not revisions.jumps)
         if revisions.jumps:
-            # A new member replays the log, and one on 0.7.0 would ignore the jump's entry.
-            # There is only this one copy of the state, so no members need to agree.
+            # A new member replays the log, and one of the previous release would ignore
+            # the jump's entry. There is only this one copy of the state, so no members
+            # need to agree.
             jump(store, jump_target(store.revision, time()), note)
         store.set_applied(1, BOOTSTRAP_TERM)
         store.flush(sync=True)

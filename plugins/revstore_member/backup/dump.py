@@ -1,4 +1,4 @@
-"""Reads the ``RVSTDUMP`` backups of release 0.1, as if they were etcd's.
+"""Reads backups in the format ``RVSTDUMP``, as if they were etcd's.
 
 A dump holds the rows of every keyspace in data format 1. Numbers are big endian::
 

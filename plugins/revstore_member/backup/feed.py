@@ -121,7 +121,7 @@ class MemberFeed(Feed):
             url for m in members for url in m.raft_attributes.peer_urls
         )
         logs = {m.member_attributes.log_id for m in members}
-        # A log from release 0.1 has no ID.
+        # An old log may have no ID, so derive one from the directory's path.
         path = ascii(os.fspath(replica.settings.data_dir))
         own = replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
         self._ids = frozenset({own, *logs} - {0})

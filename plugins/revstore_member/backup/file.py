@@ -1,6 +1,6 @@
 """Backup files in etcd's format: a bbolt database and its SHA-256 (32 bytes).
 
-Release 0.1 wrote a ``dump`` instead of the database.
+A backup in the format ``RVSTDUMP`` is read too; see ``dump``.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def open_snapshot(
     reader = DumpFile if is_dump(path) else BoltFile
     database = reader(path, size - DIGEST_BYTES * has_digest)
     try:
-        # The client of release 0.1 dropped the checksum, but each frame has its own.
+        # A dump may lack the final checksum, but each of its frames has one.
         if skip_hash_check or (reader is DumpFile and not has_digest):
             return database
         if not has_digest:
