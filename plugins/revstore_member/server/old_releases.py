@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Iterable
-from enum import Enum
+from enum import Enum, auto
 
 from revstore.common import logs
 from revstore.errors import ApiError, Code, ConfigError
@@ -29,11 +29,13 @@ from revstore_member.server.messenger import PeerMessenger
 LOG = logs.get(__name__)
 
 PROGRAM = "Program"
-"""The peer call. The response is a ``Program``'s value, or the member's release."""
+"""The peer call. A member responds with its release, such as ``1.2.3``."""
 WANTS_RELEASE = b"release"
-"""The request. The previous release states its number only in response to this."""
+"""The request. The previous release states its number only if this is not empty."""
 NO_NUMBER = b"current"
 """The response of the releases that have the call, but state no number."""
+ETCD_RESPONSE = b"etcd"
+"""Stands in for the response of an etcd member, which has none; see ``EtcdCalls``."""
 RETRY_S = 0.02
 """The link to a member that has just started opens soon after the one from it."""
 RECHECK_S = 4.0
@@ -43,13 +45,15 @@ RECHECK_S = 4.0
 class Program(Enum):
     """The software that a member runs."""
 
-    ETCD = b"etcd"
-    TOO_OLD = b"too old"
-    PREVIOUS = b"previous"
+    ETCD = auto()
+    TOO_OLD = auto()
+    """A release before the previous one, or one that states no number."""
+    PREVIOUS = auto()
     """It may run beside this release, and also beside one that may not."""
-    RECENT = b"recent"
+    RECENT = auto()
     """This release, or a later one."""
-    UNKNOWN = b"unknown"
+    UNKNOWN = auto()
+    """The member did not respond, or a proxy did in its place."""
 
 
 def serve_program(replica: Replica) -> None:
@@ -63,13 +67,18 @@ def serve_program(replica: Replica) -> None:
     )
 
 
-def identify(response: bytes) -> Program:
+def identify(response: bytes | ApiError) -> Program:
     """Return the program that a response to the call stands for."""
+    if isinstance(response, ApiError):
+        lacks_call = response.code == Code.UNIMPLEMENTED
+        return Program.TOO_OLD if lacks_call else Program.UNKNOWN
     if response == NO_NUMBER:
         return Program.TOO_OLD
+    if response == ETCD_RESPONSE:
+        return Program.ETCD
     release = _parse_release(response)
     if not release:
-        return next((p for p in Program if p.value == response), Program.UNKNOWN)
+        return Program.UNKNOWN
     if release >= _parse_release(revstore_version().encode()):
         return Program.RECENT
     if release >= _parse_release(PREVIOUS_RELEASE.encode()):
@@ -117,11 +126,7 @@ class ReleaseCheck(Component):
         timeout_s = replica.settings.election_timeout_s
         done = responses.put_nowait
         replica.calls.call(member, PROGRAM, WANTS_RELEASE, timeout_s, done)
-        response = await responses.get()
-        if isinstance(response, ApiError):
-            lacks_call = response.code == Code.UNIMPLEMENTED
-            return Program.TOO_OLD if lacks_call else Program.UNKNOWN
-        return identify(response)
+        return identify(await responses.get())
 
     # ----- side 1
 
@@ -196,7 +201,7 @@ class ReleaseCheck(Component):
         if member not in self._asked:
             self._begin_check(member)
         is_ignored = member in self._too_old and member not in self._held
-        if is_ignored or self._lacks_proof(message):
+        if is_ignored or self._is_dropped_by_shared_log(message):
             self._report(member)
         if not self._must_wait(message):
             return True
@@ -204,11 +209,14 @@ class ReleaseCheck(Component):
             self._held[member].append(message)
         return False
 
-    def _lacks_proof(self, message: Message) -> bool:
-        """A shared log drops a follower of 0.3, which then cannot even be asked."""
-        is_plain = message.type is MessageType.HEARTBEAT_RESP and not message.log_term
+    def _is_dropped_by_shared_log(self, message: Message) -> bool:
+        """Return True for a heartbeat without the ``log_term`` that a shared log requires.
+
+        Its sender is too old, but never becomes a peer, so it cannot be asked.
+        """
         replica = self._replica
-        if not (is_plain and replica.has_external_log):
+        is_heartbeat = message.type is MessageType.HEARTBEAT_RESP
+        if not replica.has_external_log or not is_heartbeat or message.log_term:
             return False
         return not replica.consensus.is_peer(message.sender)
 

@@ -27,7 +27,10 @@ ATTEMPTS_MAX = 2000
 RETRY_S = 0.005
 DIGEST = "sha256:"
 RELEASE = "release"
-"""Stands beside the settings in their file, but may differ between the processes."""
+"""The key for the first process's release, beside its settings.
+
+The number is not compared: upgraded processes may have replaced that one long ago.
+"""
 ONE_USER = (
     "all processes must run as the store's user, so open it only after changing users"
 )
@@ -114,8 +117,9 @@ def _check_release(files: SharedFiles, theirs: dict[str, Any]) -> None:
     """Refuse to join a store that only releases before the previous one have served."""
     if RELEASE in theirs:
         return
-    # The previous release states no number here, but its owners leave a beacon. They
-    # create it before they delete ``reopened``, so that file is looked at first.
+    # The previous release states its number only to peers, so here it looks like an older
+    # one, except that its owners leave a beacon. They create it before they delete
+    # ``reopened``, so that file is looked at first.
     has_been_served = not files.reopened.exists()
     if has_been_served and not files.beacon.exists():
         raise ConfigError(

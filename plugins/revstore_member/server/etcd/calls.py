@@ -4,6 +4,7 @@
     promotion   POST /members/promote/ID                  (etcdserver/cluster_util.go)
     hashes      GET  /members/hashkv                      (etcdserver/corrupt.go)
     digests     GET  /revstore/digest                     (etcd responds with 404)
+    releases    GET  /revstore/program                    (etcd responds with 404)
 
 Other membership changes need no request: as in etcd, they are proposed locally and
 Raft forwards them to the leader.
@@ -28,7 +29,6 @@ from revstore_member.replica.peers import calls
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving import forwarding
 from revstore_member.server import old_releases
-from revstore_member.server.old_releases import Program
 from revstore_member.state.requests import MemberChange, MemberChangeKind, OnResponse
 
 LOG = logs.get(__name__)
@@ -37,6 +37,7 @@ LEASES, LEASES_INTERNAL = "/leases", "/leases/internal"
 PROMOTE = "/members/promote/"
 HASH_KV = "/members/hashkv"
 PROGRAM = "/revstore/program"
+DEBUG_VARS = "/debug/vars"
 DIGEST = "/revstore/digest"
 DOWNGRADE_ENABLED = "/downgrade/enabled"
 FUTURE_REVISION = "mvcc: required revision is a future revision"
@@ -131,12 +132,19 @@ class EtcdCalls:
     async def _program(self, member: int, body: bytes) -> bytes:
         timeout_s = self._replica.settings.election_timeout_s
         reply = await self._poll(member, PROGRAM, body, timeout_s)
-        if reply.status != 404:
-            return reply.body if reply.status == 200 else Program.UNKNOWN.value
-        # Releases up to 0.4 report etcd's version, but etcd lacks this on its peer port.
-        reply = await self._poll(member, "/debug/vars", b"", timeout_s)
-        programs = {200: Program.TOO_OLD, 404: Program.ETCD}
-        return programs.get(reply.status, Program.UNKNOWN).value
+        if reply.status == 200:
+            return reply.body
+        if reply.status == 404:
+            # A revstore member that lacks the call also reports etcd's version. Unlike
+            # etcd, it serves this path on its peer port.
+            reply = await self._poll(member, DEBUG_VARS, b"", timeout_s)
+            if reply.status == 200:
+                raise ApiError(
+                    errors.Code.UNIMPLEMENTED, "the member states no release"
+                )
+            if reply.status == 404:
+                return old_releases.ETCD_RESPONSE
+        raise ApiError(errors.Code.UNAVAILABLE, reply.body.decode(errors="replace"))
 
     async def _batch(self, member: int, body: bytes) -> bytes:
         batch = forwarding.decode_batch(body)

@@ -1,12 +1,13 @@
 """Which messages pass while a member is asked for its release."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from revstore.errors import ApiError, Code
 from revstore.interfaces.consensus import Message, MessageType
-from revstore.version import revstore_version
+from revstore.version import PREVIOUS_RELEASE, revstore_version
 from revstore_member.server import old_releases
 from revstore_member.server.etcd.calls import EtcdCalls
 from revstore_member.server.old_releases import PROGRAM, Program, ReleaseCheck
@@ -27,6 +28,8 @@ PEER = 2
         (b"etcd", "ETCD"),
         (b"<html>", "UNKNOWN"),
         (b"", "UNKNOWN"),
+        (ApiError(Code.UNIMPLEMENTED, "no such call"), "TOO_OLD"),
+        (ApiError(Code.UNAVAILABLE, "starting"), "UNKNOWN"),
     ],
 )
 def test_releases_are_compared_as_numbers(monkeypatch, response, program):
@@ -36,9 +39,30 @@ def test_releases_are_compared_as_numbers(monkeypatch, response, program):
     assert old_releases.identify(response) is Program[program]
 
 
-async def respond(questions, program):
+@pytest.mark.parametrize(
+    ("statuses", "program"),
+    [
+        ([200], "RECENT"),
+        ([503], "UNKNOWN"),
+        ([404, 404], "ETCD"),
+        ([404, 200], "TOO_OLD"),
+        ([404, 503], "UNKNOWN"),
+    ],
+)
+async def test_etcd_is_not_taken_for_an_old_release(statuses, program):
+    """Both lack the call. Any status but 200 and 404 gives no verdict."""
+    replies = [Mock(status=each, body=revstore_version().encode()) for each in statuses]
+    replica, peers = Mock(), Mock(request=AsyncMock(side_effect=replies))
+    replica.settings.election_timeout_s = 10
+    responses = asyncio.Queue()
+    EtcdCalls(replica, peers).send_request(PEER, PROGRAM, b"", responses.put_nowait)
+    response = await asyncio.wait_for(responses.get(), 10)
+    assert old_releases.identify(response) is Program[program]
+
+
+async def respond(questions, response):
     """Answer a question, and return when the next one has been asked."""
-    (await questions.get())(program.value)
+    (await questions.get())(response)
     questions.put_nowait(await asyncio.wait_for(questions.get(), 10))
 
 
@@ -57,9 +81,9 @@ async def test_repeated_question_holds_no_messages(monkeypatch):
     vote = Message(MessageType.PRE_VOTE, 1, PEER, 1)
     assert not check.admits(vote)
 
-    await respond(questions, Program.PREVIOUS)
+    await respond(questions, PREVIOUS_RELEASE.encode())
     assert check.admits(vote)
-    await respond(questions, Program.TOO_OLD)
+    await respond(questions, old_releases.NO_NUMBER)
     assert not check.admits(vote)
     checking.cancel()
 
@@ -79,7 +103,7 @@ async def test_ignored_member_on_an_external_log_can_be_asked_again():
     read = Message(MessageType.READ_INDEX, 1, PEER, 1, log_term=1)
     assert check.admits(heartbeat)
 
-    (await questions.get())(Program.TOO_OLD.value)
+    (await questions.get())(old_releases.NO_NUMBER)
     await asyncio.sleep(0)
     assert not check.admits(heartbeat)
     on_connected(PEER)
