@@ -1,4 +1,4 @@
-"""The metrics that come from comparing the members' data."""
+"""The metrics that report the comparisons of the members' data (``agreement``)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from revstore_member.server.metric_families import Family, gauge
 
 
 def collect(replica: Replica) -> Iterator[Family]:
+    """Yield the metrics, each with one sample per member."""
     differences = replica.components.find(DigestCheck).differences
-    diverged, compared = [], []
+    diverged = []
+    compared = []
     for member in replica.members():
         labels = {"member": f"{member.ID:x}", "name": member.name}
         diverged.append((labels, member.ID in differences.odd_members))

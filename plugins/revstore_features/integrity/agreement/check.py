@@ -1,9 +1,22 @@
-"""The periodic comparison of a member's digest with those of its peers.
+"""Compares this member's data with its peers' at intervals, by digests.
 
-Every member runs its own rounds, so it does not matter which one leads, or whether the
-leader is etcd. A round uses a marker that has been applied since the last one, or else
-the applied index. Only if a member has moved past that index is a marker proposed, so
-an idle cluster writes nothing.
+A *digest* is a set of checksums of a member's state at one log index (``digests``). In
+each *round*, this member requests the digest at one index from all peers, and compares
+them with its own. Every member runs its own rounds, because the leader may be the one
+that differs, or may run etcd.
+
+A member can take a digest only while it is at that index. Idle members stay there, but
+busy ones have moved on when the request arrives. For those, a round proposes a *marker*:
+a log entry without effect, at which every member takes a digest and keeps it. The next
+round then compares at the marker. ``needs_marker`` uses the first row that matches:
+
+    at the end of a round                           propose a marker?
+    ----------------------------------------------  ---------------------------------
+    every digest received could be compared         no, so an idle cluster stays idle
+    the round was already at a marker               no, another would not help
+    a marker has been applied since its index       no, the next round uses that one
+    there is no leader                              no
+    otherwise                                       yes
 """
 
 from __future__ import annotations
@@ -11,6 +24,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -30,7 +44,6 @@ from revstore_features.integrity.agreement.digests import (
     decode_digest,
     encode_index,
 )
-from revstore_features.integrity.agreement.hashes import HashCheck
 from revstore_features.integrity.agreement.quarantine import Quarantine
 from revstore_member.replica.components import Component
 from revstore_member.replica.damage import repair
@@ -39,31 +52,43 @@ from revstore_member.replica.replica import Replica
 from revstore_member.state.observers import Observers
 from revstore_member.state.requests import Tag
 
+if TYPE_CHECKING:
+    from revstore_features.integrity.agreement.hashes import HashCheck
+
 LOG = logs.get(__name__)
 
 
 @dataclass(slots=True)
-class _DigestRound:
+class _Round:
     index: int
-    is_marked: bool
+    """The log index at which the digests are compared."""
+    is_at_marker: bool
     waiting: set[int]
     """The peers that have yet to respond."""
     digests: dict[int, Digest] = field(default_factory=dict)
-    hash_peers: list[int] = field(default_factory=list)
-    """The peers that do not know the call."""
+    """The responses by peer. One is empty if the peer has moved past the index."""
+    etcd_peers: list[int] = field(default_factory=list)
+    """The peers that have no digests, and so are compared by HashKV."""
+
+
+def needs_marker(
+    *, is_complete: bool, is_at_marker: bool, has_newer_marker: bool, has_leader: bool
+) -> bool:
+    """Return whether to propose a marker after a round; see the table above."""
+    if is_complete or is_at_marker or has_newer_marker:
+        return False
+    return has_leader
 
 
 class DigestCheck(Component):
-    """Runs one round at a time."""
+    """Runs one round at a time, and passes its results on."""
 
     def __init__(self, replica: Replica, files: repair.Files) -> None:
         self._replica = replica
         self._calls = replica.calls
         self._proposer = replica.proposer
         self._corruption = replica.corruption
-        self._hashes = HashCheck(
-            replica, replica.corruption, replica.reads, self._record
-        )
+        self._hashes: HashCheck | None = None
         self.digests = Digests(replica)
         self.differences = Differences(replica)
         self.quarantine = Quarantine(replica, files)
@@ -71,17 +96,20 @@ class DigestCheck(Component):
         """A round has ended, with these results by peer."""
         self._is_running = False
         self._last_index = 0
+        """The index of the last round."""
         self._due_at = replica.clock.now() + replica.settings.digest_check_s
 
     def tick(self, now: float) -> None:
         """Start a round if one is due."""
-        replica, interval_s = self._replica, self._replica.settings.digest_check_s
+        replica = self._replica
+        interval_s = replica.settings.digest_check_s
         if not interval_s or now < self._due_at:
             return
         if self._is_running or replica.installing:
             return
         self._due_at = now + interval_s
         peers = self._peers()
+        # A change of members can end a difference, or change the majority.
         self.differences.retain(peers)
         self.quarantine.update(self.differences)
         if peers:
@@ -96,17 +124,18 @@ class DigestCheck(Component):
         return [member for member in members if member != self._replica.member_id]
 
     def _start(self, peers: list[int]) -> None:
-        replica, marker = self._replica, self.digests.marker_index
-        is_marked = marker > self._last_index
-        index = self._last_index = marker if is_marked else replica.applied
-        current = _DigestRound(index, is_marked, set(peers))
+        marker = self.digests.marker_index
+        is_at_marker = marker > self._last_index
+        index = marker if is_at_marker else self._replica.applied
+        self._last_index = index
+        current = _Round(index, is_at_marker, set(peers))
         self._is_running = True
         for peer in peers:
             done = partial(self._on_response, current, peer)
             self._calls.call(peer, DIGEST, encode_index(index), DIGEST_TIMEOUT_S, done)
 
     def _on_response(
-        self, current: _DigestRound, peer: int, response: bytes | ApiError
+        self, current: _Round, peer: int, response: bytes | ApiError
     ) -> None:
         if not isinstance(response, ApiError):
             try:
@@ -114,55 +143,77 @@ class DigestCheck(Component):
             except (msgspec.MsgspecError, UnicodeError) as exc:
                 LOG.warn("malformed digest", member=f"{peer:x}", error=f"{exc}")
         elif response.code == Code.UNIMPLEMENTED:
-            current.hash_peers.append(peer)
+            current.etcd_peers.append(peer)
         current.waiting.remove(peer)
         if not current.waiting:
-            # A storage error must stop the member, whichever transport has called.
+            # Continue in a scheduled callback, where a storage error stops the member.
+            # Here, it would be raised into the transport.
             self._replica.shell.schedule(partial(self._on_responses, current))
 
-    def _on_responses(self, current: _DigestRound) -> None:
+    def _on_responses(self, current: _Round) -> None:
         replica = self._replica
         if replica.stopped:
             return
         if replica.has_external_log and not replica.is_leader:
-            # Such a follower reaches only the leader, which can tell who is odd.
-            self.differences.retain(current.hash_peers)
+            # With an external log (PostgreSQL), a follower reaches only the leader, and
+            # two members cannot tell which one is wrong. The leader judges for all.
+            self.differences.retain(current.etcd_peers)
             current.digests.clear()
         if any(current.digests.values()):
             self.digests.get(current.index, partial(self._compare, current))
         else:
-            self._compare(current, {})
-        if current.hash_peers:
-            # These peers answer HashKV at a compaction's revision with its hash.
-            replica.store.request_compaction_hashes()
-            self._hashes.start_if_due(current.hash_peers)
+            self._compare(current, {})  # There is no reason to take our own digest.
+        if current.etcd_peers:
+            self._compare_hashes(current.etcd_peers)
 
-    def _compare(self, current: _DigestRound, local: Digest) -> None:
+    def _compare_hashes(self, peers: list[int]) -> None:
+        replica = self._replica
+        if self._hashes is None:
+            # Few clusters have etcd members, so the others do not load this module.
+            from revstore_features.integrity.agreement.hashes import HashCheck
+
+            self._hashes = HashCheck(
+                replica, replica.corruption, replica.reads, self._record
+            )
+        # At a compaction's revision, etcd responds with the hash that it took during
+        # that compaction. So this member must take one then too.
+        replica.store.request_compaction_hashes()
+        self._hashes.start_if_due(peers)
+
+    def _compare(self, current: _Round, local: Digest) -> None:
         self._is_running = False
+        # Compare only the aspects that both have. A peer may run another release.
         results = {
             peer: {name: local[name] == other[name] for name in local if name in other}
             for peer, other in current.digests.items()
         }
         self._record(current.index, results, current.digests)
-        has_marker = current.is_marked or self.digests.marker_index > current.index
-        if not all(results.values()) and not has_marker and self._replica.leader:
+        if needs_marker(
+            is_complete=all(len(matches) > 0 for matches in results.values()),
+            is_at_marker=current.is_at_marker,
+            has_newer_marker=self.digests.marker_index > current.index,
+            has_leader=bool(self._replica.leader),
+        ):
             payload = MARKER.SerializeToString()
             self._proposer.propose(Tag.ALARM, payload, MARKER, self._on_marked)
 
     def _on_marked(self, outcome: ApplyResult | ApiError) -> None:
         if not isinstance(outcome, ApiError):
-            self._due_at = self._replica.clock.now()
+            self.hurry()
 
     def _record(
         self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
     ) -> None:
+        """Act on the results of a round, or of a comparison of HashKV."""
         settings = self._replica.settings
+        # Drop empty results, and those of peers that were removed meanwhile.
         results = {peer: results[peer] for peer in self._peers() if results.get(peer)}
         self.differences.record(index, results, values)
         self.quarantine.update(self.differences)
         if self._replica.has_external_log and self._replica.is_leader:
             self.quarantine.inform(self.differences, results)
         self.compared.notify(results)
+        # The CORRUPT alarm stops all writes, so as in etcd, a flag must ask for it.
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
         if may_alarm and self._replica.is_leader:
             corrupt: set[int] = set()
@@ -172,5 +223,6 @@ class DigestCheck(Component):
 
 
 def _corrupt_aspects(results: Mapping[int, Matches]) -> set[str]:
+    """Return the aspects that differ, and that justify an alarm."""
     different = {name for each in results.values() for name in each if not each[name]}
     return different - HARMLESS_ASPECTS

@@ -1,4 +1,8 @@
-"""Tracks the peers whose data differs from this member's, and names the odd ones.
+"""Keeps the results of comparing this member's data with its peers', and logs them.
+
+Each *aspect* of the data (the keys, the leases, the users...) is compared by a checksum.
+For each aspect, the members with equal checksums form a *side*. The members outside the
+majority's side are reported as *odd*; without a majority, all sides are.
 
 Invariants:
 
@@ -6,8 +10,8 @@ Invariants:
    removed. A peer that is down does not clear it.
 2. Each aspect is judged by itself (``blame``), so that a difference between all members
    in one does not hide the odd member in another.
-3. Values change with the index, so only a comparison's sides are kept. Peers are on one
-   side if they had the same value when they were last compared together.
+3. Checksums change with every write, so only the sides are kept. Peers are on one side
+   if they had the same checksum when they were last compared together.
 """
 
 from __future__ import annotations
@@ -39,11 +43,12 @@ Matches = Mapping[str, bool]
 """For each aspect that could be compared with a peer, whether it was equal."""
 Values = Mapping[str, Hashable]
 """A peer's value for each aspect. Only those of one comparison can be compared."""
-Votes = dict[str, bool]
+InMajority = dict[str, bool]
 """For each aspect that has a majority, whether a member is part of it."""
 Side = frozenset[int]
-"""The peers that had one value."""
+"""A group of peers that had the same value, which differed from ours."""
 OUR_SIDE: Side = frozenset()
+"""The side of the peers that had our value. Being empty, it equals no other side."""
 
 
 class Differences:
@@ -59,22 +64,24 @@ class Differences:
         self.compared_at: dict[int, float] = {}
         """The Unix time of each peer's last comparison."""
         self.blames: dict[str, Blame] = {}
-        """By aspect. This member may be among the blamed."""
+        """For each aspect, the odd members. This member may be among them."""
 
     @property
     def odd_members(self) -> set[int]:
+        """The members that are reported as different, in any aspect."""
         return set(self._reported)
 
-    def votes(self, member: int) -> Votes:
-        """Return the aspects in which a majority is known to share a value."""
+    def in_majority(self, member: int) -> InMajority:
+        """Return whether a member is in the majority, for each aspect that has one."""
         replica = self._replica
-        voters, votes = replica.voter_ids(), {}
+        voters = replica.voter_ids()
+        in_majority: InMajority = {}
         for aspect in self._sides.keys() - HARMLESS_ASPECTS:
             sides = {replica.member_id: OUR_SIDE, **self._sides[aspect]}
             majority = find_majority(sides, voters)
             if majority and member in sides:
-                votes[aspect] = member in majority
-        return votes
+                in_majority[aspect] = member in majority
+        return in_majority
 
     def record(
         self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
@@ -92,16 +99,18 @@ class Differences:
     def _record_aspect(
         self, aspect: str, equal: set[int], others: Mapping[int, Hashable]
     ) -> None:
+        """``equal`` has the peers with our value, and ``others`` the rest's values."""
         sides = self._sides.setdefault(aspect, {})
         was_odd = self.blames.get(aspect) == Blame(frozenset({self._replica.member_id}))
-        if was_odd and any(sides.get(peer) for peer in equal):
-            # It is this member that has changed, so older results no longer apply.
+        if was_odd and any(sides.get(peer, OUR_SIDE) != OUR_SIDE for peer in equal):
+            # We were the only odd member, and now match a peer that differed. So it is
+            # our data that has changed, and the absent peers' results are obsolete too.
             sides.update(dict.fromkeys(sides, OUR_SIDE))
         sides.update(dict.fromkeys(equal, OUR_SIDE))
         compared = equal | others.keys()
         for peer, value in others.items():
             side = frozenset(other for other in others if others[other] == value)
-            # A side keeps the peers that are absent, unless it has split or grown.
+            # Keep the old side, with its absent peers, unless it has split or grown.
             if sides.get(peer, OUR_SIDE) & compared != side:
                 sides[peer] = side
 
@@ -115,6 +124,7 @@ class Differences:
             self._report(self._replica.applied)
 
     def _report(self, index: int) -> None:
+        """Find the odd members again, and log them if they have changed or it is due."""
         replica = self._replica
         voters = replica.voter_ids()
         self.blames = {
@@ -135,6 +145,7 @@ class Differences:
         messages: dict[int, str] = {}
         for members, has_majority in self.blames.values():
             for member in members:
+                # A clear verdict in one aspect outranks a tie in another.
                 if has_majority or member not in messages:
                     messages[member] = DIFFERS if has_majority else UNDECIDED
         return messages

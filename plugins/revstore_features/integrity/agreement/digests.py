@@ -1,8 +1,13 @@
-"""Digests of a member's state at a log index, and the peer call that returns them.
+"""Takes digests of this member's state, and serves them to its peers.
+
+A *digest* is a set of checksums of the state at one log index, with one number for each
+``Aspect``. Members that have applied the same entries must have equal digests, which
+``check`` verifies. Unlike HashKV, a digest needs no scan: the store keeps running sums
+of its rows' checksums.
 
 A digest can only be taken while its index is the applied one. Idle members are all at
-the same index. Busy ones never are, so they take a digest whenever they apply a marker:
-an entry that lists the alarms, which changes nothing in etcd or in any release.
+the same index. Busy ones never are, so they take a digest whenever they apply a
+*marker*: an entry that lists the alarms, which changes nothing in etcd or in any release.
 """
 
 from __future__ import annotations
@@ -26,6 +31,7 @@ from revstore_member.state.requests import OnResponse
 FLUSH_WAIT_S = 3.0
 """How long a digest waits for a regular flush, which is cheaper than an extra one."""
 MARKER = rpc_pb2.AlarmRequest(action="GET", memberID=int.from_bytes(b"digest", "big"))
+"""The request in a marker. Its member ID tells it from a client's request."""
 MARKED_MAX = 64
 """Number of markers whose digests are kept for lagging peers."""
 UNFINISHED_MAX = 16
@@ -48,7 +54,7 @@ class Aspect(StrEnum):
 
 
 HARMLESS_ASPECTS = frozenset({Aspect.PASSWORDS})
-"""Reported, but never acted on. Before 3.5, each etcd member used its own salts."""
+"""Reported, but never acted on. Before 3.5, each etcd member salted passwords itself."""
 
 Digest = dict[str, int]
 """A number for each aspect that is known; empty if the member has passed the index."""
@@ -88,6 +94,7 @@ class Digests:
         self._flusher = replica.flusher
         self._auth = AuthSummer()
         self._marked: dict[int, _FutureDigest] = {}
+        """The digests at the recent markers, by index."""
         self._unfinished = 0
         self.marker_index = 0
         """The index of the last marker that was applied, or 0."""
@@ -95,7 +102,10 @@ class Digests:
         replica.calls.serve(DIGEST, self._serve)
 
     def get(self, index: int, done: OnDigest) -> None:
-        """Pass on the digest at an index that has been applied. Raises: StorageError."""
+        """Call ``done`` with the digest at an applied index, or with an empty one.
+
+        Raises: StorageError.
+        """
         replica = self._replica
         is_between_entries = not replica.installing and not self._applier.is_mid_entry
         if index in self._marked:
@@ -115,6 +125,7 @@ class Digests:
         self._take(future.resolve)
 
     def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
+        """Respond to a peer, once this member has applied the requested index."""
         try:
             index = _decode_index(body)
         except msgspec.MsgspecError as exc:
@@ -131,8 +142,12 @@ class Digests:
         self._reads.wait_until(index, deadline, on_applied)
 
     def _take(self, done: OnDigest) -> None:
-        """Capture the current state; later entries do not wait for its digest."""
-        replica, store = self._replica, self._replica.store
+        """Capture the current state now, and finish its digest in the background.
+
+        Later entries do not wait for that.
+        """
+        replica = self._replica
+        store = replica.store
         if self._unfinished >= UNFINISHED_MAX:
             done({})
             return
@@ -144,6 +159,7 @@ class Digests:
             Aspect.AUTH_ENABLED: int(replica.auth.enabled),
             Aspect.AUTH_REVISION: replica.auth.revision,
         }
+        # There may be many users, so they are summed in steps, after the keys.
         auth_steps = self._auth.begin(replica.auth.state)
 
         def on_keys(sums: KeySums) -> None:
@@ -164,13 +180,20 @@ class Digests:
         self._sum_keys(on_keys)
 
     def _sum_keys(self, done: Callable[[KeySums], None]) -> None:
-        """Call ``done`` later, because the applier may be in the middle of a batch."""
-        store, schedule = self._replica.store, self._replica.shell.schedule
+        """Sum the keys at the current revision.
+
+        ``done`` is always called later, because the applier may be in mid-batch now.
+        """
+        store = self._replica.store
+        schedule = self._replica.shell.schedule
         sums = KeySums(store.revision, store.compact_revision)
         if store.layers.base == store.revision:
+            # Everything is flushed, so the backend has the sums for this revision.
             sums.read(checked_view(store.layers.snapshot))
             schedule(partial(done, sums))
             return
+        # Some changes are only in memory, and the running sums cover only the backend.
+        # The next flush fills in ``sums``, and subtracts the changes after our revision.
         store.layers.active.key_sums.append(sums)
         store.layers.active.dirty = True
 
@@ -178,7 +201,7 @@ class Digests:
             if sums.is_read:
                 done(sums)
             else:
-                # If a snapshot replaces the overlay first, the sums stay unknown.
+                # If a snapshot replaces the store first, the sums stay unknown.
                 self._flusher.when_flushed(lambda error: done(sums))
 
         schedule(collect, min(FLUSH_WAIT_S, self._replica.settings.digest_check_s))

@@ -1,4 +1,7 @@
-"""Compares HashKV with peers that have no digest, which are etcd's members.
+"""Compares this member's data with that of peers that run etcd, by HashKV.
+
+Such peers have no digests (``digests``), so only three *aspects* of their data can be
+compared: the revision, the compact revision and the hash of the keys.
 
 Invariants:
 
@@ -30,8 +33,9 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.reads import Reads
 
 PAUSE_FACTOR = 50
-HEAD = 0
-"""As a revision: each member hashes its current one."""
+"""Keeps hashing to about 2% of the time (invariant 1)."""
+CURRENT = 0
+"""As the revision of a request: each member hashes its current one."""
 
 
 class _Start(NamedTuple):
@@ -52,6 +56,7 @@ class HashCheck:
         reads: Reads,
         record: Callable[[int, Mapping[int, Matches], Mapping[int, Values]], None],
     ) -> None:
+        """``record`` gets each comparison's log index, results and peers' values."""
         self._replica = replica
         self._corruption = corruption
         self._reads = reads
@@ -60,20 +65,23 @@ class HashCheck:
         self._due_at = 0.0
         self._last_revision = 0
         self._was_refused = False
+        """True if a peer sent no hash for the last named revision."""
         self._suspects: dict[int, set[str]] = {}
         """The aspects that differed when they were last compared, by peer."""
 
     def start_if_due(self, peers: Collection[int]) -> None:
         """Start a comparison, unless it would exceed the budget (invariant 1)."""
-        replica, store = self._replica, self._replica.store
+        replica = self._replica
+        store = replica.store
         if self._is_running or replica.installing or replica.clock.now() < self._due_at:
             return
         self._is_running = True
         start = _Start(replica.applied, store.revision, store.compact_revision)
-        # A named revision is refused if the peer has compacted past it, and is answered
-        # from a cache if it has compacted exactly there, as idle clusters do.
+        # Busy members are comparable only at a named revision. But a peer refuses that
+        # if it has compacted past it, and answers from a cache if it has compacted
+        # exactly there, as idle clusters do. In those cases, ask for the current one.
         is_idle = store.revision in (self._last_revision, store.compact_revision)
-        revision = HEAD if is_idle or self._was_refused else store.revision
+        revision = CURRENT if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision
         earlier_s = self._corruption.hashing_s
 
@@ -82,7 +90,7 @@ class HashCheck:
                 self._is_running = False
                 return
             is_complete = len(result.other_reports) == len(peers)
-            self._was_refused = revision != HEAD and not is_complete
+            self._was_refused = revision != CURRENT and not is_complete
             # Waits do not count, or an election would put off the next check for long.
             hashing_s = self._corruption.hashing_s - earlier_s
             self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
@@ -107,17 +115,19 @@ class HashCheck:
     def _match(
         self, start: _Start, result: ComparisonResult, peer: HashReport
     ) -> Matches:
-        """Compare what can be compared (invariant 2)."""
-        store, local = self._replica.store, result.local_report
+        """Return the results for the aspects that are comparable (invariant 2)."""
+        store = self._replica.store
+        local = result.local_report
         if peer.missing or not start.revision <= peer.revision <= store.revision:
             return {Aspect.REVISION: False}
         matches: dict[str, bool] = {Aspect.REVISION: True}
-        if result.revision != HEAD and store.compact_revision >= result.revision:
+        if result.revision != CURRENT and store.compact_revision >= result.revision:
             return matches  # A cached hash has the previous compact revision.
         low, high = start.compact_revision, max(store.compact_revision, 0)
         matches[Aspect.COMPACTION] = low <= max(peer.compact_revision, 0) <= high
+        # Hashes are comparable only if they cover the same range of revisions.
         has_moved = {local.revision, peer.revision} != {start.revision}
-        is_same_revision = result.revision != HEAD or not has_moved
+        is_same_revision = result.revision != CURRENT or not has_moved
         if is_same_revision and peer.compact_revision == local.compact_revision:
             matches[Aspect.KEYS] = peer.hash == local.hash
         return matches
@@ -126,17 +136,20 @@ class HashCheck:
         """Return the matches, or nothing if they show a first mismatch (invariant 3)."""
         previous = self._suspects.pop(peer, set())
         different = {name for name, is_equal in matches.items() if not is_equal}
+        # A suspect aspect that could not be compared this time stays suspect.
         if suspects := different | (previous - matches.keys()):
             self._suspects[peer] = suspects
         if different and not previous:
-            self._due_at = 0.0
+            self._due_at = 0.0  # Check again at once.
             return {}
         return matches
 
 
 def _values(start: _Start, report: HashReport) -> Values:
+    """Return the values by which differing peers are grouped with each other."""
     return {
-        # Equal peers respond at different revisions under load, so only the side counts.
+        # Under load, equal peers respond at different revisions. So only distinguish
+        # those that are behind from those that are ahead.
         Aspect.REVISION: report.missing or report.revision < start.revision,
         Aspect.COMPACTION: report.compact_revision,
         Aspect.KEYS: report.hash,

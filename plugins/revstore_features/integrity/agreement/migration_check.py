@@ -1,7 +1,9 @@
-"""Keeps a member that was migrated from etcd from serving data that its peers lack.
+"""Delays the first start after ``revstore migrate`` until the data has been compared.
 
-It keeps etcd's cluster ID, which says nothing about the state that the member started
-from. So it serves only once a majority of the voters is known to have the same data.
+Each member of an etcd cluster is migrated by itself, and keeps etcd's cluster ID. Raft
+compares only logs, so it would not notice if one was migrated from other data. A member
+therefore serves only once a majority of the voters is known to have the same data, by
+the checksums that ``DigestCheck`` compares.
 
 Until then it sends no snapshot, which would overwrite the data that is to be compared.
 A majority needs none, because it has every entry that any member has applied.
@@ -34,11 +36,14 @@ ASPECTS = (
     Aspect.USERS,
     Aspect.ROLES,
 )
-"""The current data. Other differences, such as etcd 3.4's salts, allow the start."""
+"""The parts of the data that must be equal.
+
+Others can differ between healthy etcd members, such as etcd 3.4's password salts.
+"""
 
 
 class MigrationCheck(Component):
-    """For a member whose directory has the note ``MIGRATED``."""
+    """Attached while the data directory has the file ``migrated``."""
 
     def __init__(
         self, replica: Replica, files: repair.Files, digest_check: DigestCheck
@@ -46,11 +51,13 @@ class MigrationCheck(Component):
         self._replica = replica
         self._files = files
         self._digest_check = digest_check
+        # --digest-check-time 0 turns this check off too.
         self._has_passed = not replica.settings.digest_check_s
         self._lagging: set[int] = set()
+        """The members that wait for a snapshot, and have been logged."""
 
     async def before_serving(self) -> None:
-        """See ``_wait_for_equal_majority``."""
+        """Wait for the comparison. Raises: see ``_wait_for_equal_majority``."""
         if not self._has_passed:
             await _wait_for_equal_majority(self._replica, self._digest_check)
             self._has_passed = True
@@ -90,7 +97,7 @@ async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) 
         for peer, matches in results.items():
             if not all(matches.get(aspect, True) for aspect in ASPECTS):
                 is_equal[peer] = False
-            elif Aspect.KEYS in matches:
+            elif Aspect.KEYS in matches:  # Without the keys, a match proves too little.
                 is_equal[peer] = True
 
     LOG.info("comparing the migrated data with the other members'")
@@ -104,6 +111,7 @@ async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) 
 
 
 def _has_majority(replica: Replica, is_equal: Mapping[int, bool]) -> bool:
+    """Return whether a majority is equal so far. Raise once none can be."""
     if replica.stopped:
         raise Unavailable("the member stopped while starting")
     voters = [member.ID for member in replica.members() if not member.isLearner]

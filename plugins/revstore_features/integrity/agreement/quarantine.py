@@ -1,15 +1,19 @@
-"""Keeps a member whose data a majority has outvoted from passing that data on.
+"""Takes this member out of service while its data differs from the majority's.
 
-``Replica.set_outvoted`` says what such a member still does.
+The members compare each *aspect* of their data (the keys, the leases, the users...) by
+a checksum, and ``Differences`` keeps the results. A member that differs from the
+majority is in *quarantine*: it serves only what a backup needs, sends and accepts no
+snapshot, and gives up leadership. Nothing is repaired automatically, because the
+majority can be wrong.
 
 Invariants:
 
-1. A verdict needs a majority of the voters that have one other value of an aspect. So
+1. A quarantine needs a majority of the voters that share another value of an aspect. So
    one aspect never takes a majority out of service.
 2. The member goes on voting and storing entries, because its log is not in doubt. A
-   wrong verdict therefore costs the cluster no vote.
-3. The verdict lasts across restarts, until a majority has this member's value. Peers
-   that are down neither cause nor end it.
+   needless quarantine therefore costs the cluster no vote.
+3. The quarantine lasts across restarts, until a majority has this member's value.
+   Peers that are down neither cause nor end it.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ import msgspec
 
 from revstore import errors
 from revstore.common import logs
-from revstore_features.integrity.agreement.differences import Differences, Votes
+from revstore_features.integrity.agreement.differences import Differences, InMajority
 from revstore_features.integrity.agreement.digests import Aspect
 from revstore_member.replica.damage import repair
 from revstore_member.replica.peers.calls import DIGEST_TIMEOUT_S
@@ -30,8 +34,8 @@ from revstore_member.state.requests import OnResponse
 
 LOG = logs.get(__name__)
 
-VOTES = "Votes"
-"""The peer call with which a leader passes on a follower's ``Votes``."""
+VERDICT_CALL = "Votes"
+"""The peer call by which a leader tells a follower whether it is in the majority."""
 ADVICE = (
     "Save its data with 'snapshot save'. Then remove it from the cluster, delete its data "
     "directory and add it again. To keep its data instead, stop the other members and "
@@ -44,15 +48,16 @@ EXTERNAL_LOG_ADVICE = (
 
 
 class Quarantine:
-    """A member's verdict on its own data."""
+    """Begins and ends the quarantine, and saves it in the data directory."""
 
     def __init__(self, replica: Replica, files: repair.Files) -> None:
-        """Take over the verdict of an earlier process, if there is one."""
+        """Resume the quarantine of an earlier process, if there was one."""
         self._replica = replica
         self._files = files
         self._aspects: frozenset[str] = frozenset()
+        """The aspects in which the majority has other data; empty while in service."""
         if replica.has_external_log:
-            replica.calls.serve(VOTES, self._serve_votes)
+            replica.calls.serve(VERDICT_CALL, self._serve_verdict)
         if (note := files.read_note(layout.OUTVOTED)) is not None:
             names = set(note.decode(errors="replace").split()).intersection(Aspect)
             # On a full disk, only an empty file could be written.
@@ -64,30 +69,35 @@ class Quarantine:
         replica = self._replica
         if self._aspects and replica.member_ids == [replica.member_id]:
             self._set(())  # The operator has removed all the others.
-        self._adopt(differences.votes(replica.member_id))
+        self._adopt(differences.in_majority(replica.member_id))
 
     def inform(self, differences: Differences, peers: Collection[int]) -> None:
-        """As the leader, send their votes to peers that cannot reach each other."""
+        """As the leader, tell the followers whether they are in the majority.
+
+        With an external log (PostgreSQL), they cannot compare with each other.
+        """
         for peer in peers:
-            body = msgspec.json.encode(differences.votes(peer))
-            # The next round repeats a lost call, and 0.6.0 does not know it.
+            body = msgspec.json.encode(differences.in_majority(peer))
+            # The response does not matter: the next comparison repeats a lost call.
             self._replica.calls.call(
-                peer, VOTES, body, DIGEST_TIMEOUT_S, lambda response: None
+                peer, VERDICT_CALL, body, DIGEST_TIMEOUT_S, lambda response: None
             )
 
-    def _serve_votes(self, sender: int, body: bytes, respond: OnResponse) -> None:
+    def _serve_verdict(self, sender: int, body: bytes, respond: OnResponse) -> None:
         try:
-            votes = msgspec.json.decode(body, type=Votes)
+            in_majority = msgspec.json.decode(body, type=InMajority)
         except msgspec.MsgspecError as exc:
             respond(errors.bad_request(f"{exc}"))
             return
         if sender == self._replica.leader:
-            self._adopt(votes)
+            self._adopt(in_majority)
         respond(b"")
 
-    def _adopt(self, votes: Votes) -> None:
-        won = {aspect for aspect, is_in_majority in votes.items() if is_in_majority}
-        self._set((self._aspects | votes.keys()) - won)
+    def _adopt(self, in_majority: InMajority) -> None:
+        """Update the aspects that have a result, and keep the others (invariant 3)."""
+        agreeing = {aspect for aspect, is_in in in_majority.items() if is_in}
+        differing = in_majority.keys() - agreeing
+        self._set((self._aspects - agreeing) | differing)
 
     def _set(self, aspects: Collection[str]) -> None:
         if self._aspects == frozenset(aspects):
