@@ -86,8 +86,9 @@ def omits_members(members: Collection[str], previous: Collection[str]) -> bool:
 
 
 def check(config: ConfigBuilder) -> None:
+    """Reject the flags that conflict, and derive those that follow from others."""
     if omits_members(config["initial-cluster"], config["previous-cluster"]):
-        # The omitted members may be the only ones with data.
+        # The omitted members may be the only ones with data, so create no cluster.
         config.derive("initial-cluster-state", "existing", "previous-cluster")
     config.require_together("discovery-token", "discovery-endpoints")
     config.require_together("discovery-cert", "discovery-key")
@@ -104,6 +105,7 @@ def check(config: ConfigBuilder) -> None:
 
 
 def _check_plain_discovery(config: ConfigBuilder) -> None:
+    """Warn about TLS settings that an ``http`` endpoint would ignore."""
     name = next(filter(config.values.get, ("discovery-cacert", "discovery-cert")), "")
     plain = [url for url in config["discovery-endpoints"] if url.startswith("http://")]
     if name and plain:

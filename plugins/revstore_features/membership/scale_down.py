@@ -1,4 +1,9 @@
-"""``revstore scale-down``."""
+"""``revstore scale-down``: removes members from a cluster with ``--auto-membership``.
+
+Stopping a member never removes it, because that looks the same as a restart. So run this
+before the surplus members are stopped. It parses a server's flags, and sends its
+requests to the members' peer URLs.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +78,8 @@ def scale_down(
         loaded.peer_transport_options,
     )
     with logs.setup(config.log_level, "console", ("stderr",), None):
-        # No member that starts with the shorter list creates a cluster.
+        # A member whose list is shorter than --previous-cluster never creates a
+        # cluster, so there is no point in waiting for that.
         removal = remove_surplus(
             settings, make_messenger(peers), timeout_s, awaits_founding=not is_shorter
         )

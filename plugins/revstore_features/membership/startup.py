@@ -1,4 +1,9 @@
-"""Does a server's I/O for ``--auto-membership``."""
+"""Connects ``--auto-membership`` to a server's real files, peer port and archive.
+
+``AutoOpening`` runs before the data directory is opened. It finds out from the peers
+whether this process creates the cluster, joins it, or forces a new one. ``make_resident``
+returns the part that runs afterwards. The rules are in ``automatic.decision``.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +55,7 @@ def make_messenger(peers: PeerSettings | None) -> PeerMessenger:
 
 def make_resident(replica: Replica, setup: Setup) -> Resident:
     """Return the component for an open member."""
-    settings, messenger = _roster_settings(setup), make_messenger(setup.peers)
+    settings, messenger = _pin_deployment(setup), make_messenger(setup.peers)
     is_alone = len(settings.initial_cluster) == 1
     restores = is_alone and initial_restore.restorers(settings)
     return Resident(
@@ -63,12 +68,20 @@ def make_resident(replica: Replica, setup: Setup) -> Resident:
     )
 
 
-def _roster_settings(setup: Setup) -> MemberSettings:
-    """Record the deployment, since a founder opens with another token and roster."""
+def _pin_deployment(setup: Setup) -> MemberSettings:
+    """Return the settings, with the deployment's identity taken from the flags.
+
+    The archive and the check for copies identify a deployment by its token and members.
+    A process that creates the cluster changes both before it opens, so fix them first.
+    """
     return replace(setup.settings, deployment=setup.settings.own_deployment())
 
 
 async def _would_restore_alone(settings: MemberSettings) -> bool:
+    """Return whether this member, if it lost its disk now, would start a new cluster.
+
+    It would not if its archive shows that it has peers; see ``AutoOpening._restore``.
+    """
     find = partial(initial_restore.find_history, settings)
     try:
         history = await asyncio.wrap_future(run_detached(find, "restore"))
@@ -79,12 +92,12 @@ async def _would_restore_alone(settings: MemberSettings) -> bool:
 
 
 class AutoOpening(Preparation):
-    """Finds out whether a member founds its cluster, joins it, or is forced."""
+    """Finds out whether a member creates its cluster, joins it, or forces a new one."""
 
     def __init__(self, setup: Setup) -> None:
         """Raises: ConfigError if the plugins are unsuitable."""
         self._setup = setup
-        settings = self._settings = _roster_settings(setup)
+        settings = self._settings = _pin_deployment(setup)
         self._messenger = make_messenger(setup.peers)
         self._files = RepairFiles.of(settings)
         self._force = ForceRequest(self._files, setup.flags["force-new-cluster-once"])
@@ -94,19 +107,21 @@ class AutoOpening(Preparation):
                 "--auto-membership needs learners that can be refilled, which consensus "
                 f"{consensus.name!r} does not have; leave the flag out"
             )
-        require_arrow()
+        require_arrow()  # Members join through snapshots, so fail before that.
 
     def handles_earlier_damage(self) -> bool:
+        """Return True if this start joins or forces, which replaces a repair."""
         return needs_identity(self._files) or self._force.is_pending
 
     async def prepare(self, opening: Opening) -> Opening:
         """Raises: RemovedError, or the error of a restore."""
+        # A repair has set this if it has replaced the log.
         outcome: Found | JoinInfo | None = opening.joining
         settings = self._settings
-        is_lost = self._force.is_pending and await is_quorum_lost(
+        must_force = self._force.is_pending and await is_quorum_lost(
             settings, self._messenger
         )
-        if is_lost:
+        if must_force:
             settings = replace(settings, force_new_cluster=True)
         if outcome is None and needs_identity(self._files):
             outcome = await self._find_identity(settings)
@@ -115,12 +130,13 @@ class AutoOpening(Preparation):
             restore = partial(self._restore, settings)
             await asyncio.wrap_future(run_detached(restore, "restore"))
         joining = None if isinstance(outcome, Found) else outcome
-        return Opening(settings, joining, is_force_chosen=is_lost, can_rejoin=True)
+        return Opening(settings, joining, is_force_chosen=must_force, can_rejoin=True)
 
     def on_opened(self) -> None:
         self._force.use_up()
 
     async def _find_identity(self, settings: MemberSettings) -> Found | JoinInfo:
+        """Listen on the peer port, and ask the peers until the IDs are known."""
         if settings.name not in settings.initial_cluster:
             LOG.warn("this member was removed, and --initial-cluster does not list it")
             raise RemovedError("the member was removed")
@@ -128,7 +144,7 @@ class AutoOpening(Preparation):
         random = SystemRandom()
         nonce = random.randrange(1, 1 << 64)
         newcomer = Newcomer(settings, self._files, self._messenger, nonce)
-        # No caller has these IDs, so only queries get through.
+        # No peer has this cluster ID, so Raft connections fail and only queries work.
         options = PeerOptions(
             NO_CLUSTER, nonce, tuple(peers.urls), random, tls=peers.tls
         )
@@ -139,6 +155,7 @@ class AutoOpening(Preparation):
             await links.close()
 
     def _restore(self, founding: MemberSettings) -> None:
+        """Fill a new cluster from a backup or the archive, if the flags ask for that."""
         source = initial_restore.Source.of(self._setup.flags)
         start = initial_restore.find_start(founding, source)
         if start is None:

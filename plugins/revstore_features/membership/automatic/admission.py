@@ -1,8 +1,12 @@
-"""Rule 10: with authentication, only a process with a proof may join by itself.
+"""Limits the URLs that may join through ``--auto-membership`` while auth is enabled.
 
-Members send data only over connections that they open, to the URLs in the member list.
-So a process gets the data only if it answers at such a URL, and it is enough to keep
-other URLs out of that list. A name proves nothing, nor does the cluster's token.
+A new member receives all data, so joining must not be a way around the passwords. Unless
+peers need certificates, its URLs must be in some member's *roster*, that is, in its
+``--initial-cluster``.
+
+That is enough, because members send data only over connections that they open, to the
+URLs in the member list. A process that claims a URL gets nothing unless it answers
+there. A member name proves nothing, nor does the cluster's token.
 """
 
 from __future__ import annotations
@@ -41,8 +45,8 @@ def describe_refusal(urls: Collection[str]) -> str:
 def _without_ordinal(url: str) -> tuple[str, ...]:
     """Return a key that is the same for all pods of one StatefulSet.
 
-    Scaling one restarts no pod, so the rosters lack the new ones. The Service lists them
-    instead: Kubernetes gives such a name only to a pod that the Service selects.
+    Scaling up restarts no pod, so the running members' rosters lack the new ones. Such
+    a name is still safe: Kubernetes gives it only to a pod that the Service selects.
     """
     match = _POD_URL.fullmatch(url)
     return match.groups() if match else (url,)

@@ -1,4 +1,8 @@
-"""Logs the changes of members that arrive at the peer port, with their caller."""
+"""Logs each membership change that ``--auto-membership`` makes, and its requester.
+
+These requests arrive at the peer port, so the security log of the client port does not
+see them.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
 from revstore_member.state.requests import MemberChange, MemberChangeKind
 
-# These are the lines that a change through the client port gets.
+# Use the logger and the messages of the client port, so that one filter finds both.
 LOG = logs.get("revstore_features.security")
 MESSAGES = {
     MemberChangeKind.ADD: "requested a new member",
@@ -25,7 +29,10 @@ MESSAGES = {
 def make_logger(
     replica: Replica, change: MemberChange
 ) -> Callable[[ApiError | None], None]:
-    """Return a function that logs a change's outcome. Call it in ``on_question``."""
+    """Return a function that logs a change's outcome.
+
+    Call this while the request is being handled: only then is its sender known.
+    """
     sender = QUESTION_SENDER.get()
     fields = {"remote": show_name(sender.address), "user": "", "port": "peer"}
     if sender.common_name:
@@ -36,7 +43,7 @@ def make_logger(
     def log(error: ApiError | None) -> None:
         if error is None:
             LOG.info(MESSAGES[change.kind], **fields | _find_urls(replica, change))
-        elif error == errors.TIMEOUT:
+        elif error == errors.TIMEOUT:  # The change may still be committed.
             LOG.warn(
                 "an operation has an unknown outcome", error=error.message, **fields
             )

@@ -1,17 +1,28 @@
-"""Decides when to found a cluster, join one, vote, serve and leave.
+"""The rules of ``--auto-membership``, as pure functions of the peers' reports.
 
-These are pure functions of the peers' reports. docs/design/auto-membership.md explains
-the rules:
+They say when to create a cluster, join one, vote, serve and leave. The terms:
 
-1. Only the founder, the first name in the roster, creates a cluster.
-2. It does so only if every peer reports that it is empty. Silence is no such report.
-3. The peers include everyone that a peer names, and every sender of a query.
-4. The same processes must report that in consecutive surveys.
-5. A member without a log takes its own seat, or else a new one as a learner. Its log
-   counts as a replacement (``rebuild``), since an earlier one may have made promises.
+roster   a process's ``--initial-cluster``: the members that it is configured to want
+founder  the roster's first name in alphabetical order
+seat     an entry in the cluster's actual member list
+survey   one query to each known peer URL; the response is a ``Report``
+
+A supervisor restarts a process with the same flags, even after it has lost its disk.
+With etcd's static bootstrap, an empty majority would then form a second cluster. Hence
+these rules (docs/design/auto-membership.md):
+
+1. Only the founder creates a cluster, so that two empty members cannot each create one.
+2. It does so only if every peer reports that it is empty. A silent one may have data.
+3. The peers include everyone that a peer names, and every sender of a query, because the
+   founder's own roster may be out of date.
+4. The same processes must report that in consecutive surveys (``is_confirmed``).
+5. A member without a log takes its old seat, or else a new one as a learner. An earlier
+   log may have voted and acknowledged entries, so it does neither until that is safe
+   (``damage.rebuild``).
 6. A learner is promoted once it has caught up durably.
 7. A new member serves once the voters are a majority of its roster.
-8. A member is removed only on request, and only if the requester's roster omits it.
+8. A member is removed only on request, and only if the requester's roster omits it. A
+   mere restart never shrinks the cluster.
 9. A removal leaves a healthy majority.
 10. With authentication, a new seat needs a certificate or a listed URL (``admission``).
 """
@@ -19,6 +30,7 @@ the rules:
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 from revstore_features.membership.automatic.messages import (
@@ -32,7 +44,7 @@ from revstore_member.replica.startup.bootstrap import JoinInfo, RejoinInfo
 from revstore_member.state.requests import MemberChange, MemberChangeKind
 
 EMPTY_SURVEYS = 6
-"""Two satisfy rule 4. The others give members outside the roster time to call."""
+"""Two satisfy rule 4. The others give members outside the roster time to query us."""
 RECOVERY = (
     "start the other members, or if a majority has lost its data, start the one with "
     "the newest data with --force-new-cluster-once=NUMBER (in the Helm chart, that is "
@@ -42,7 +54,7 @@ SILENT_LEADER = (
     "the cluster has a leader, but it does not respond; check that it is reachable, and "
     "runs with --auto-membership and the same --initial-cluster-token"
 )
-UNFOUNDED = (
+ALL_EMPTY = (
     "every member that responds is empty, and one that is down may have the only data; "
     "start all members with the full list (with Helm, roll back a scale-down), or if "
     "there has never been any data, start over (with Helm, uninstall, delete the "
@@ -50,7 +62,7 @@ UNFOUNDED = (
 )
 
 Survey = Mapping[str, Report | None]
-"""The response from each URL that was asked."""
+"""The report from each URL that was asked, or None if it sent none."""
 
 
 class Wait(NamedTuple):
@@ -67,12 +79,25 @@ class Propose(NamedTuple):
 
 
 class Found(NamedTuple):
-    """Create a cluster that has only this member."""
+    """Found (create) a cluster that has only this member."""
 
     nonce: int
+    """A random number, which gives the cluster an ID of its own."""
+
+
+class Duty(Enum):
+    """A running member's next task; see ``decide_duty``."""
+
+    PING_FOUNDER = auto()
+    """Query the founder, so that it knows of this member if it ever starts empty."""
+    LEAVE = auto()
+    GET_PROMOTED = auto()
+    SURVEY = auto()
+    """Only survey the peers, which shows whether they have removed this member."""
 
 
 def founder(roster: Roster) -> str:
+    """Return the name of the one member that may create the cluster."""
     return min(roster, default="")
 
 
@@ -96,7 +121,22 @@ def has_leader(survey: Survey) -> bool:
 def decide_start(
     own: Report, surveys: Sequence[Survey], *, may_found: bool
 ) -> Wait | Propose | Found | JoinInfo:
-    """Return the next step, given the recent surveys with the newest one last."""
+    """Return the next step, given the recent surveys with the newest one last.
+
+    The first row that matches applies:
+
+        the newest survey shows                     step
+        ------------------------------------------  ---------------------------------
+        another process at our own URL              wait
+        members of several clusters                 wait
+        a leader                                    take our seat, or ask for one
+        members whose leader does not respond       wait
+        a process that has data, or is silent       wait (rule 2)
+        all empty, but not ``may_found``            wait
+        all empty, but another founder              wait (rule 1)
+        all empty, but not for long enough          wait (rule 4)
+        otherwise                                   create the cluster
+    """
     survey = surveys[-1]
     for url in own.urls:
         if (report := survey.get(url)) and report.nonce != own.nonce:
@@ -126,7 +166,7 @@ def decide_start(
 
 
 def is_founder(own: Report, survey: Survey) -> bool:
-    """Rule 1."""
+    """Return whether this process is the founder in every known roster (rule 1)."""
     rosters = [report.roster for report in (own, *_reports(survey))]
     return all(set(each.get(founder(each), ())) == set(own.urls) for each in rosters)
 
@@ -138,7 +178,7 @@ def silent_urls(own: Report, survey: Survey) -> list[str]:
 
 
 def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
-    """Rule 4: there was a moment at which all peers were empty together.
+    """Return whether there was a moment at which all peers were empty (rule 4).
 
     In a single survey, data can move from a peer that is asked late to one that has
     already responded. A process that gets data never reports its nonce again.
@@ -151,7 +191,7 @@ def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
 
 
 def take_seat(seat: Seat, leader: Report) -> JoinInfo:
-    """Rule 5."""
+    """Return the IDs to start with, marked as those of a replaced log (rule 5)."""
     return RejoinInfo(seat.id, leader.cluster_id)
 
 
@@ -168,6 +208,7 @@ def _decide_join(own: Report, leader: Report) -> Wait | Propose | JoinInfo:
 
 
 def _founding_obstacle(own: Report, survey: Survey) -> str:
+    """Return the reason to believe that the cluster already has data, if any."""
     reports = (own, *_reports(survey))
     if holders := {url for each in reports if not each.is_empty for url in each.urls}:
         return f"{', '.join(sorted(holders))} has data, but no leader; {RECOVERY}"
@@ -190,8 +231,30 @@ def _describe_clusters(survey: Survey) -> str:
 # ----- a member with a log
 
 
+def decide_duty(
+    *, is_in_roster: bool, is_learner: bool, is_healthy: bool, is_removed: bool
+) -> Duty:
+    """Return a running member's next task. The first row that matches applies.
+
+    the member                    task
+    ----------------------------  ---------------------
+    seems to have been removed    SURVEY
+    is not in its own roster      LEAVE (rule 8)
+    is a learner                  GET_PROMOTED (rule 6)
+    is healthy                    PING_FOUNDER (rule 3)
+    otherwise                     SURVEY
+    """
+    if is_removed:
+        return Duty.SURVEY
+    if not is_in_roster:
+        return Duty.LEAVE
+    if is_learner:
+        return Duty.GET_PROMOTED
+    return Duty.PING_FOUNDER if is_healthy else Duty.SURVEY
+
+
 def decide_promotion(own: Report, survey: Survey) -> Wait | Propose:
-    """Rule 6. The leader also checks that the learner is not far behind."""
+    """Return a learner's next step (rule 6). The leader checks its progress too."""
     leader = find_leader(survey)
     if leader is None or not own.is_healthy:
         return Wait("this learner is catching up")
@@ -200,7 +263,10 @@ def decide_promotion(own: Report, survey: Survey) -> Wait | Propose:
 
 
 def may_begin_serving(own: Report) -> bool:
-    """Rule 7: a founder acknowledges no write that only its own disk has."""
+    """Return whether a new member may accept clients (rule 7).
+
+    A founder that served alone would acknowledge writes that only its own disk has.
+    """
     voters = [seat.id for seat in own.seats if not seat.is_learner]
     return own.member_id in voters and len(voters) > len(own.roster) // 2
 
@@ -209,17 +275,17 @@ def may_begin_serving(own: Report) -> bool:
 
 
 def surplus(report: Report, roster: Roster) -> list[Seat]:
-    """Rule 8."""
+    """Return the members that a roster omits (rule 8)."""
     return [seat for seat in report.seats if not seat.is_in(roster)]
 
 
 def keeps_quorum(seats: Collection[Seat], healthy: Collection[int]) -> bool:
-    """Rule 9."""
+    """Return whether most voters among ``seats`` are healthy (rule 9)."""
     voters = {seat.id for seat in seats if not seat.is_learner}
     return len(voters.intersection(healthy)) > len(voters) // 2
 
 
-def is_unfounded(survey: Survey) -> bool:
+def are_all_empty(survey: Survey) -> bool:
     """Return whether peers respond, and none of them has data."""
     reports = _reports(survey)
     return bool(reports) and all(report.is_empty for report in reports)
@@ -228,12 +294,15 @@ def is_unfounded(survey: Survey) -> bool:
 def decide_removal(
     roster: Roster, survey: Survey, only: int = 0
 ) -> Wait | Propose | None:
-    """Return the next step to remove the surplus, or ``only`` one; None if it is gone."""
+    """Return the next step to remove the members that ``roster`` omits.
+
+    With ``only``, remove just the member with that ID. Return None once they are gone.
+    """
     reports = _reports(survey)
     if not reports:
         return Wait(f"no member with --auto-membership responds at {', '.join(survey)}")
-    if is_unfounded(survey):
-        return Wait(UNFOUNDED)
+    if are_all_empty(survey):
+        return Wait(ALL_EMPTY)
     if (leader := find_leader(survey)) is None:
         if has_leader(survey):
             return Wait(SILENT_LEADER)
@@ -247,6 +316,7 @@ def decide_removal(
     target = min(candidates, key=lambda s: (s.id in healthy, s.id == leader.member_id))
     remaining = [seat for seat in leader.seats if seat != target]
     staying = [seat for seat in leader.seats if seat not in unwanted]
+    # There must be a quorum both after this removal and after the last one.
     is_safe = keeps_quorum(remaining, healthy) and keeps_quorum(staying, healthy)
     if not is_safe and not target.is_learner:
         return Wait("too few of the members that stay are healthy; start them")

@@ -1,11 +1,17 @@
-"""``--force-new-cluster-once``: a request that may stay in a member's configuration.
+"""``--force-new-cluster-once=N``: a forced recovery that may stay in the configuration.
 
-The empty members rejoin a forced survivor by themselves, so forcing it again at its next
-start would split the cluster. A request therefore has a number, which the first start
-uses up whether it forces or not.
+Like ``--force-new-cluster``, it makes one member a new cluster, which the others then
+join by themselves. Doing that again at the next restart would split the cluster. So the
+flag has a number, which the first start *uses up* by saving it in the file ``forced``,
+whether it forces or not. The first row that matches applies:
 
-That record is lost with the disk. So a number that a new or restored directory finds at
-its first start is left over too.
+    the data directory                                  the flag is
+    --------------------------------------------------  ---------------------------
+    has used up this number, or a higher one            ignored
+    has an unreadable ``forced``                        ignored
+    is new or restored, so ``forced`` may be lost       ignored
+    otherwise                                           obeyed, unless the peers
+                                                        have a leader
 """
 
 from __future__ import annotations
@@ -22,18 +28,19 @@ from revstore_member.replica.startup import layout
 LOG = logs.get(__name__)
 
 LEADERLESS_SURVEYS = 6
-"""They outlast the election that this member's own restart may have caused."""
-SIGNS_OF_A_PAST = (
+"""Rounds of queries that must find no leader. They take longer than the election that
+this member's own restart may have caused."""
+MEMBER_FILES = (
     layout.CONTACTS,
     layout.DEPLOYMENT,
     layout.FORCE_FLAG,
     layout.MIGRATED,
 )
-"""A directory with none of these notes has never been a member's."""
+"""A directory with none of these files has never been a member's."""
 
 
 class ForceRequest:
-    """A request's state in a data directory. The number 0 is no request."""
+    """The flag's state in a data directory. The number 0 means that it is absent."""
 
     def __init__(self, files: repair.Files, number: int) -> None:
         self._files = files
@@ -46,6 +53,7 @@ class ForceRequest:
         is_damaged = used is None and files.read_note(layout.FORCED) is not None
         is_used = self._is_recorded or is_damaged or not _has_run(files)
         self.is_pending = bool(number) and not is_used
+        """True if this start is to force a new cluster, unless the peers have a leader."""
         if number and not self.is_pending:
             LOG.warn(
                 "ignoring --force-new-cluster-once; to force again, raise its number",
@@ -53,7 +61,11 @@ class ForceRequest:
             )
 
     def use_up(self) -> None:
-        """Call this before the open member contacts a peer. Raises: StorageError."""
+        """Save the number. Raises: StorageError.
+
+        Call this before the member contacts a peer. A crash then repeats the recovery
+        only while no peer has joined, which is harmless.
+        """
         if self._number and not self._is_recorded:
             self._files.write_note(layout.FORCED, b"%d" % self._number)
         self._is_recorded = True
@@ -62,12 +74,12 @@ class ForceRequest:
 
 def _has_run(files: repair.Files) -> bool:
     """Return whether the directory has data that a member has worked with."""
-    has_notes = any(files.read_note(name) is not None for name in SIGNS_OF_A_PAST)
+    has_notes = any(files.read_note(name) is not None for name in MEMBER_FILES)
     return has_notes and not files.is_empty()
 
 
 async def is_quorum_lost(settings: MemberSettings, messenger: Messenger) -> bool:
-    """Return False if the cluster has recovered since the request was made."""
+    """Return False if the cluster has recovered since the operator set the flag."""
     query = Query(settings.cluster_token, own_urls(settings))
     surveyor = Surveyor(settings, messenger, query)
     for _ in range(LEADERLESS_SURVEYS):
@@ -76,5 +88,5 @@ async def is_quorum_lost(settings: MemberSettings, messenger: Messenger) -> bool
                 "ignoring --force-new-cluster-once, because the peers have a leader"
             )
             return False
-        await surveyor.perform(None)
+        await surveyor.pause()
     return True

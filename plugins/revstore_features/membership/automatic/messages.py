@@ -1,4 +1,18 @@
-"""The query that is sent to a peer URL, and the report that answers it."""
+"""The messages of ``--auto-membership``: a ``Query``, and the ``Report`` in response.
+
+A query goes to a peer URL, and needs no Raft connection. So a process responds even
+before it has data or a member ID. The terms:
+
+roster
+    A process's ``--initial-cluster``: the members that it is configured to want.
+    During scaling, older and newer rosters coexist.
+seat
+    An entry in the cluster's actual member list. It remains if the member loses its disk.
+survey
+    One query to each known peer URL.
+
+The field names are part of the peer protocol.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +39,9 @@ class Seat(msgspec.Struct, frozen=True):
     is_learner: bool
 
     def is_in(self, roster: Roster) -> bool:
-        # A member has no name until it has served, and its URLs can be updated.
+        """Return whether a roster wants this member."""
+        # Either may match: a member has no name until it has served, and its URLs can
+        # be updated.
         return self.name in roster or not roster_urls(roster).isdisjoint(self.urls)
 
 
@@ -33,19 +49,23 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """A process's description of itself."""
 
     token: str
+    """Its ``--initial-cluster-token``."""
     urls: tuple[str, ...]
+    """Its peer URLs."""
     roster: Roster
     nonce: int = 0
-    """Identifies a process that has no open member."""
+    """A random number that identifies a process until it runs as a member."""
     is_empty: bool = False
+    """Its data directory has no data, and no sign that it ever had any."""
     member_id: int = 0
+    """0 until it runs as a member."""
     cluster_id: int = 0
     seats: tuple[Seat, ...] = ()
     is_leader: bool = False
     is_healthy: bool = False
     """The member has a leader, and could vote even after a power failure."""
     rejects_sender: bool = False
-    """The query's ``member_id`` has been removed."""
+    """The query's ``member_id`` has been removed from the cluster."""
     refusal: str = ""
     """The reason why the query's change was not proposed."""
 
@@ -68,7 +88,9 @@ class Query(msgspec.Struct, frozen=True):
     """Requests a report, and introduces its sender."""
 
     token: str
+    """The sender's ``--initial-cluster-token``. With another, it gets no report."""
     urls: tuple[str, ...] = ()
+    """The sender's peer URLs, which the receiver adds to its own surveys."""
     member_id: int = 0
     proposal: Proposal | None = None
 
@@ -77,7 +99,7 @@ encode = msgspec.msgpack.encode
 
 
 def decode(payload: bytes, kind: type[T]) -> T | None:
-    """Return a message, or None for anything else, such as another release's reply."""
+    """Return a message, or None for anything else, such as an empty response."""
     try:
         return msgspec.msgpack.decode(payload, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError):

@@ -1,4 +1,10 @@
-"""Finds the identity of a member that has no log, or only a removed member's."""
+"""Finds the cluster and member IDs for a process that has no usable data.
+
+With ``--auto-membership``, such a process (a *newcomer*) cannot tell from its flags
+whether the cluster is new, or whether it has lost its disk or was removed. So it queries
+its peers in rounds (*surveys*), until ``decision.decide_start`` tells it to create the
+cluster (``Found``), or to join it under certain IDs (``JoinInfo``).
+"""
 
 from __future__ import annotations
 
@@ -39,14 +45,19 @@ def needs_identity(files: Files) -> bool:
 def opening_settings(
     settings: MemberSettings, outcome: Found | JoinInfo | None
 ) -> MemberSettings:
-    """Return the settings to open the member with; they never bootstrap the roster."""
+    """Return the settings to open the member with. ``outcome`` is None if it has data.
+
+    They never bootstrap all of ``--initial-cluster`` at once, as etcd would.
+    """
     if not isinstance(outcome, Found):
+        # A member that joins has no data to force a new cluster with.
         return replace(
             settings,
             initial_cluster_state="existing",
             force_new_cluster=settings.force_new_cluster and outcome is None,
         )
-    # The IDs derive from the token, and must not fit a volume of an earlier cluster.
+    # The IDs derive from the token. Make them unique, or a leftover volume of an earlier
+    # cluster with the same flags would be accepted as a member.
     return replace(
         settings,
         initial_cluster={settings.name: own_urls(settings)},
@@ -55,15 +66,17 @@ def opening_settings(
 
 
 class Newcomer(PeerHandler):
-    """Surveys the peers. Meanwhile, it must respond at the member's peer URLs."""
+    """Surveys the peers, and responds to their queries at this process's peer URLs."""
 
     def __init__(
         self, settings: MemberSettings, files: Files, messenger: Messenger, nonce: int
     ) -> None:
-        """``nonce`` is random, and not 0."""
+        """``nonce`` is a random number other than 0, which identifies this process."""
         self._files = files
-        # A flag for forcing is no obstacle: it is left over if all members are empty.
+        # --force-new-cluster is no obstacle: if all members are empty, it is left over.
         self._may_found = settings.initial_cluster_state == "new"
+        # A directory that once had a member is not reported as empty. Its cluster
+        # exists, so no process may create another.
         former = removed_identity(files)
         former = former or repair.read_note(files, layout.CONTACTS, Contacts)
         self._own = Report(
@@ -78,7 +91,7 @@ class Newcomer(PeerHandler):
         self._surveyor = Surveyor(settings, messenger, query)
 
     def on_question(self, question: bytes) -> bytes:
-        """See ``PeerHandler``."""
+        """Respond to a peer's query, and include that peer in the next survey."""
         query = decode(question, Query)
         if query is None or query.token != self._own.token:
             return b""
@@ -103,6 +116,7 @@ class Newcomer(PeerHandler):
         return step
 
     def _clear_directory(self) -> None:
+        """Make way for the new member, without deleting a former member's data."""
         files = self._files
         if files.is_set_aside() or not files.is_empty():
             files.set_aside(keep_log=False)

@@ -1,18 +1,27 @@
-"""An open member's part: it reports, makes changes as the leader, and requests its own."""
+"""The part of ``--auto-membership`` that runs inside a running member.
+
+It responds to other processes' queries with a ``Report``, and passes the changes that
+they request to ``ChangeHandler``. In the background, it requests this member's own
+promotion or removal; ``decision.decide_duty`` has the table for that. The terms:
+
+roster   a process's ``--initial-cluster``: the members that it is configured to want
+founder  the roster's first name; only it creates a cluster, and only if all are empty
+seat     an entry in the cluster's actual member list
+survey   one query to each known peer URL
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from revstore import errors
 from revstore.common import logs
-from revstore.errors import ApiError, StorageError
-from revstore_features.membership.automatic import admission, change_log, decision
-from revstore_features.membership.automatic.decision import Propose, Survey, Wait
+from revstore.errors import StorageError
+from revstore_features.membership.automatic import decision
+from revstore_features.membership.automatic.changes import ChangeHandler
+from revstore_features.membership.automatic.decision import Duty, Propose, Survey, Wait
 from revstore_features.membership.automatic.messages import (
-    Proposal,
     Query,
     Report,
     Seat,
@@ -27,13 +36,12 @@ from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
-from revstore_member.state.requests import MemberChangeKind
 
 LOG = logs.get(__name__)
 
 
 class Resident(Component):
-    """Automatic membership for a member whose data is open."""
+    """Automatic membership for a running member."""
 
     def __init__(
         self,
@@ -45,27 +53,22 @@ class Resident(Component):
         *,
         verifies_peers: bool = False,
     ) -> None:
-        """``would_restore_alone`` predicts this member's start after a lost disk.
-
-        With ``verifies_peers``, the sender of every query has shown a peer certificate.
-        """
+        """See ``_update_may_promote`` and ``ChangeHandler`` for the last two."""
         self._settings = settings
         self._files = files
         self._replica = replica
         self._would_restore_alone = would_restore_alone
         self._may_promote = would_restore_alone is None
-        self._verifies_peers = verifies_peers
-        self._member_reports: list[Report] = []
-        """The members' responses after the latest refusal of a newcomer."""
-        self._has_refused = False
-        self._logged_refusal: list[str] = []
+        self._changes = ChangeHandler(replica, verifies_peers=verifies_peers)
         query = Query(settings.cluster_token, own_urls(settings), replica.member_id)
         self._surveyor = Surveyor(settings, messenger, query)
-        replica.events.removal_completed.add(self._note_removal)
+        replica.events.removal_completed.add(self._record_removal)
 
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         member = self._replica.cluster.member(self._replica.member_id)
+        # A member publishes its client URLs when it first serves. Later restarts need
+        # not wait for the cluster to grow.
         has_served = member is not None and bool(member.member_attributes.client_urls)
         return has_served or decision.may_begin_serving(self.describe())
 
@@ -76,7 +79,7 @@ class Resident(Component):
             Seat(member.ID, member.name, tuple(member.peerURLs), member.isLearner)
             for member in replica.members()
         )
-        is_whole = replica.rebuild.is_durable
+        can_vote = replica.rebuild.is_durable
         return Report(
             token=self._settings.cluster_token,
             urls=own_urls(self._settings),
@@ -85,7 +88,7 @@ class Resident(Component):
             cluster_id=replica.cluster_id,
             seats=seats,
             is_leader=replica.is_leader,
-            is_healthy=is_whole and bool(replica.leader) and not replica.stall,
+            is_healthy=can_vote and bool(replica.leader) and not replica.stall,
         )
 
     # ----- this member's own changes
@@ -102,65 +105,93 @@ class Resident(Component):
     async def _next_step(self) -> Wait | Propose | None:
         replica = self._replica
         if replica.may_be_copy:
-            return None  # Its requests would change the original's member list.
-        roster = self._settings.initial_cluster
+            # This may be a copy of another member's data directory, and its requests
+            # would change the original's member list.
+            return None
         own = self.describe()
-        if self._has_refused:
-            await self._fetch_rosters(own)
-        is_listed = self._settings.name in roster
-        if is_listed and own.is_healthy and not (replica.is_learner or replica.removed):
-            await self._guard_founder(own)
+        if self._changes.take_report_request():
+            self._changes.set_member_reports(await self._ask_members(own))
+        if self._find_duty(own) is Duty.PING_FOUNDER:
+            await self._update_may_promote(own)
+            await self._ping_founder(own)
             return None
         survey = await self._survey_own_cluster(own)
-        if replica.removed:
-            return None
-        if not is_listed:
-            return decision.decide_removal(roster, survey, only=own.member_id)
-        return decision.decide_promotion(own, survey) if replica.is_learner else None
+        # Decide again: the member may have been promoted or removed during the survey.
+        match self._find_duty(own):
+            case Duty.LEAVE:
+                return decision.decide_removal(own.roster, survey, only=own.member_id)
+            case Duty.GET_PROMOTED:
+                return decision.decide_promotion(own, survey)
+            case _:
+                return None
+
+    def _find_duty(self, own: Report) -> Duty:
+        return decision.decide_duty(
+            is_in_roster=self._settings.name in own.roster,
+            is_learner=self._replica.is_learner,
+            is_healthy=own.is_healthy,
+            is_removed=self._replica.removed,
+        )
 
     async def _survey_own_cluster(self, own: Report) -> Survey:
+        """Survey the peers. Those of another cluster count as silent."""
         self._surveyor.include(decision.named_urls(own))
         survey = dict(await self._surveyor.survey())
         for url, report in survey.items():
             if report is None or report.cluster_id != own.cluster_id:
                 survey[url] = None
             elif report.rejects_sender:
-                # The links cannot tell a member that knows none of the current IDs.
+                # A peer normally says so when it refuses a Raft connection. But after a
+                # long absence, we may know none of the current members to connect to.
                 self._replica.membership.removal.on_rejected(report.member_id)
         return survey
 
-    async def _fetch_rosters(self, own: Report) -> None:
-        """Ask the members, since one that has restarted may list the newcomer."""
-        self._has_refused = False
-        urls = [url for seat in own.seats if self._is_linked(seat) for url in seat.urls]
+    async def _ask_members(self, own: Report) -> list[Report]:
+        """Return the reports of the members that this one is connected to."""
+        urls = [
+            url for seat in own.seats if self._is_connected(seat) for url in seat.urls
+        ]
         reports = (await self._surveyor.ask(urls)).values()
-        self._member_reports = [
+        return [
             report
             for report in reports
             if report.member_id and report.cluster_id == own.cluster_id
         ]
 
-    async def _guard_founder(self, own: Report) -> None:
-        """Keep a founder whose roster is older than the cluster from starting over."""
+    async def _update_may_promote(self, own: Report) -> None:
+        """Hold promotions back while a lost disk would make this member start over.
+
+        A founder that is alone in its roster, and restores from its archive when empty,
+        would then create a second cluster beside the members that have joined since.
+        ``would_restore_alone`` returns False once the archive shows that it has peers.
+        """
         if self._would_restore_alone is not None:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)
             self._may_promote = is_growing and not await self._would_restore_alone()
+
+    async def _ping_founder(self, own: Report) -> None:
+        """Query each disconnected member that could create a cluster.
+
+        If it comes back empty, with a roster that omits this member, the query is how it
+        learns that the cluster exists.
+        """
         urls = own.roster[decision.founder(own.roster)]
-        # Alone if it is away, because a peer that times out would delay the next query.
-        if urls == own.urls or self._is_linked(own.find(urls)):
-            # Any member is the founder of a roster that lists only itself.
-            unlinked = [seat for seat in own.seats if not self._is_linked(seat)]
-            urls = tuple(url for seat in unlinked for url in seat.urls)
+        # If our founder is away, query only it: another peer's timeout would delay the
+        # next query. Otherwise query any that is away, since its roster may differ.
+        if urls == own.urls or self._is_connected(own.find(urls)):
+            away = [seat for seat in own.seats if not self._is_connected(seat)]
+            urls = tuple(url for seat in away for url in seat.urls)
         if urls:
             await self._surveyor.ask(urls)
 
-    def _is_linked(self, seat: Seat | None) -> bool:
+    def _is_connected(self, seat: Seat | None) -> bool:
         replica = self._replica
         if seat is None or replica.links is None:
             return False
         return seat.id == replica.member_id or replica.is_reachable(seat.id)
 
-    def _note_removal(self) -> None:
+    def _record_removal(self) -> None:
+        """Mark the data directory, so that the next start joins as a new member."""
         note = repair.encode_contacts(self._replica)
         repair.try_note(self._files, layout.REMOVED, note)
         LOG.warn(
@@ -171,6 +202,7 @@ class Resident(Component):
     # ----- queries
 
     def on_question(self, question: bytes) -> bytes:
+        """Respond to a query, or return nothing if it is not for this cluster."""
         replica = self._replica
         query = decode(question, Query)
         if query is None or query.token != self._settings.cluster_token:
@@ -178,46 +210,10 @@ class Resident(Component):
         if replica.stopped:
             return b""
         own = self.describe()
-        refusal = self._propose(own, query.proposal) if query.proposal else ""
+        refusal = ""
+        if query.proposal is not None:
+            refusal = self._changes.handle(
+                own, query.proposal, may_promote=self._may_promote
+            )
         rejects = replica.membership.removal.rejects(query.member_id)
         return encode(replace(own, rejects_sender=rejects, refusal=refusal))
-
-    def _propose(self, own: Report, proposal: Proposal) -> str:
-        """Begin a change, or return the reason against it. A survey shows its result."""
-        membership = self._replica.membership
-        change = proposal.change
-        if not own.is_leader:
-            return errors.NOT_LEADER.message
-        # Two removals that are each safe need not be safe together.
-        if proposal.seats != own.seats:
-            return "the member list has changed"
-        # A change of any kind can carry URLs.
-        if refusal := self._check_urls(own, change.peer_urls):
-            return refusal
-        if change.kind == MemberChangeKind.PROMOTE and not self._may_promote:
-            return "its archive does not show yet that it has peers"
-        results: list[ApiError | None] = []
-        if change.member_id == own.member_id:
-            membership.transfer(proposal.successor, results.append)
-        else:
-            log = change_log.make_logger(self._replica, change)
-
-            def finish(error: ApiError | None) -> None:
-                results.append(error)
-                log(error)
-
-            membership.change(change, finish)
-        return "".join(error.message for error in results if error is not None)
-
-    def _check_urls(self, own: Report, urls: Collection[str]) -> str:
-        """Return the reason against sending data to these URLs, if any (rule 10)."""
-        if self._verifies_peers or not self._replica.auth.enabled:
-            return ""
-        unlisted = admission.unlisted_urls(urls, [own, *self._member_reports])
-        if not unlisted:
-            return ""
-        self._has_refused = True
-        if unlisted != self._logged_refusal:
-            self._logged_refusal = unlisted
-            LOG.warn("refused a process that asked to join", unlisted_urls=unlisted)
-        return admission.describe_refusal(urls)

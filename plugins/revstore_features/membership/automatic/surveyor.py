@@ -1,4 +1,10 @@
-"""Collects the peers' reports, and carries out the steps that ``decision`` returns."""
+"""The client side of ``--auto-membership``: queries the peers, and requests changes.
+
+A *survey* is one query to each known peer URL. The functions in ``decision`` turn its
+reports into a *step*, which is either to wait or to send a change to the leader. Callers
+alternate between ``survey`` and ``perform``. No step depends on an earlier one's result,
+so a process can be killed at any point.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +31,16 @@ LOG = logs.get(__name__)
 PAUSE_TIMEOUTS = 0.5
 """Election timeouts between surveys."""
 REMINDER_S = 30.0
-QUIET_SURVEYS = 4
-"""A scale-down outlasts the next attempt of a surplus member that is still joining."""
-UNFOUNDED_SURVEYS = 2 * decision.EMPTY_SURVEYS
-"""Long enough for a founder whose peers all respond to create the cluster."""
+"""Interval at which an unchanged reason to wait is logged again."""
+DONE_SURVEYS = 4
+"""Consecutive surveys that must find nothing to remove. An unwanted process that is
+still joining would add itself again within that time."""
+ALL_EMPTY_SURVEYS = 2 * decision.EMPTY_SURVEYS
+"""Surveys after which empty members are not expected to create a cluster any more."""
 
 
 class Surveyor:
-    """Queries the roster, and every peer that it learns of."""
+    """Queries the URLs in ``--initial-cluster``, and every other that it learns of."""
 
     def __init__(
         self, settings: MemberSettings, messenger: Messenger, query: Query
@@ -46,6 +54,7 @@ class Surveyor:
         """The reason for the latest wait."""
 
     def include(self, urls: Iterable[str]) -> None:
+        """Add URLs to all later surveys."""
         self._urls.update(urls)
 
     async def survey(self) -> Survey:
@@ -77,6 +86,10 @@ class Surveyor:
             for report in (await self.ask(step.leader.urls, query)).values():
                 if report.refusal:
                     self._report(f"the leader refuses the change: {report.refusal}")
+        await self.pause()
+
+    async def pause(self) -> None:
+        """Wait until the next survey is due."""
         await self._messenger.sleep(self._pause_s)
 
     def _report(self, obstacle: str) -> None:
@@ -94,21 +107,23 @@ async def remove_surplus(
     *,
     awaits_founding: bool = True,
 ) -> str:
-    """Remove the members that the roster omits. Return the obstacle, or "" if done.
+    """Remove the members that ``--initial-cluster`` omits, one at a time.
 
-    Without ``awaits_founding``, give up early if the members that respond stay empty.
+    Return the reason for giving up, or an empty string on success. If the members that
+    respond are all empty, wait for them to create a cluster only with
+    ``awaits_founding``.
     """
     surveyor = Surveyor(settings, messenger, Query(settings.cluster_token))
     deadline = messenger.clock.now() + timeout_s
-    quiet_count = 0
-    unfounded_count = 0
-    while quiet_count < QUIET_SURVEYS:
+    done_count = 0
+    empty_count = 0
+    while done_count < DONE_SURVEYS:
         survey = await surveyor.survey()
         step = decision.decide_removal(settings.initial_cluster, survey)
-        quiet_count = quiet_count + 1 if step is None else 0
-        unfounded_count = unfounded_count + 1 if decision.is_unfounded(survey) else 0
+        done_count = done_count + 1 if step is None else 0
+        empty_count = empty_count + 1 if decision.are_all_empty(survey) else 0
         await surveyor.perform(step)
-        if unfounded_count >= UNFOUNDED_SURVEYS and not awaits_founding:
+        if empty_count >= ALL_EMPTY_SURVEYS and not awaits_founding:
             return surveyor.obstacle
         if step is not None and messenger.clock.now() >= deadline:
             return surveyor.obstacle or "the leader has not made the change"

@@ -66,6 +66,7 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
             f"{', '.join(record.url for record in records)} matches "
             "initial-advertise-peer-urls; set them to this member's record"
         )
+    # Records have no member names. Each member publishes its real one when it starts.
     others = (record.url for record in records if record != local)
     members = {config.name: (local.url,)}
     members |= {f"{config.name}-{n}": (url,) for n, url in enumerate(others)}
