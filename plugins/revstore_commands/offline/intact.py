@@ -1,6 +1,7 @@
-"""Keeps ``restore`` and ``migrate`` from taking over what ``check`` calls damaged.
+"""Makes ``revstore restore`` and ``revstore migrate`` refuse a damaged source.
 
-A copy gets new checksums, so its damage could never be found again.
+Both give the rows new checksums as they copy them, so damage that they took over could
+never be found again. They therefore apply the same tests as ``revstore check`` first.
 """
 
 from __future__ import annotations
@@ -29,10 +30,14 @@ from revstore_member.replica.startup.stopped_member import SourceOptions
 def intact_backup(
     file: Path, *, may_lack_checksum: bool, progress: Progress
 ) -> Iterator[Database]:
-    """Open a backup for loading, which checks its history. Raises: StorageError."""
+    """Open a backup, and check all but its keys. Raises: StorageError.
+
+    The caller checks those by loading them. ``may_lack_checksum`` allows a database file
+    that was copied from an etcd directory, and so has no SHA-256 at its end.
+    """
     is_unverified = is_bare(file)
     if not may_be_backup(file) or (is_unverified and not may_lack_checksum):
-        # This fails, and the error says what the file is.
+        # Opening it strictly fails, with an error that says what the file is instead.
         open_snapshot(file).close()
     with (
         advising_salvage(file),
@@ -43,7 +48,7 @@ def intact_backup(
 
 
 def check_small_buckets(database: Database) -> None:
-    """Read all buckets but the history, even those that no store needs.
+    """Read all buckets but ``key``, even those that no store needs.
 
     Raises: CorruptionError.
     """
@@ -54,7 +59,7 @@ def check_small_buckets(database: Database) -> None:
 
 @contextmanager
 def advising_salvage(path: Path) -> Iterator[None]:
-    """Add the way out to an error about a database file or a data directory."""
+    """Make a CorruptionError about ``path`` recommend ``revstore check --salvage``."""
     try:
         yield
     except CorruptionError as exc:

@@ -21,7 +21,7 @@ from revstore_commands.offline.member_files import MemberFiles
 from revstore_commands.offline.migrate import open_etcd, read_entries
 from revstore_commands.offline.replay import apply_entry, make_machine
 from revstore_commands.offline.restore import build_new_cluster
-from revstore_commands.offline.salvage import is_request, plan_salvage
+from revstore_commands.offline.salvage_plan import is_request, plan_salvage
 from revstore_commands.offline.versions import ETCD_DATABASE, open_database
 from revstore_library.embedded.settings import make_settings
 from revstore_member.backup.file import Progress

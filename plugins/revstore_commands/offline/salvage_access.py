@@ -1,6 +1,8 @@
-"""Keeps a salvaged store closed when the rows that protected it may be lost.
+"""Keeps authentication on in a salvaged store whose users or roles may be lost.
 
-A lost row looks like authentication that was never enabled, so doubt counts as enabled.
+``revstore check --salvage`` builds a new store from what is readable of a damaged one. A
+lost row looks like authentication that was never enabled, which would open the data to
+everyone. So in doubt, authentication is enabled.
 """
 
 from __future__ import annotations
@@ -20,26 +22,31 @@ from revstore_member.state.mvcc.store import Store
 
 
 def has_damaged_auth(backup: ReadableBackup) -> bool:
-    """Return whether a backup has lost a user, a role or the switch."""
+    """Return whether a backup may have lost a user, a role or the auth switch."""
     buckets = (schema.AUTH, schema.USERS, schema.ROLES)
     known = len(backup.problems)
     if known and not set(buckets) <= set(backup.buckets):
         return True
+    # Reading a bucket adds its damage to ``backup.problems``.
     for bucket in buckets:
         for _ in backup.rows(bucket):
             pass
     return len(backup.problems) > known
 
 
-def load_closed(
+def load_with_auth(
     load: Callable[[Backend], Store],
     requests: Sequence[bytes],
     losses: list[str],
     backend: Backend,
 ) -> Store:
-    """Load a store and enable authentication, with a root user who can log in."""
+    """Load a store and enable authentication, with a root user who can log in.
+
+    ``requests`` are the log entries to replay. A new root password goes to ``losses``,
+    which is shown to the user.
+    """
     store = load(backend)
-    # These come first, because they may have been anonymous.
+    # Apply the requests first: they may be anonymous, and would then be rejected.
     machine = make_machine(store)
     for data in requests:
         apply_entry(machine, data)
