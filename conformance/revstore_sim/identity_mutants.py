@@ -33,13 +33,15 @@ def forced_copy_keeps_its_urls() -> Sequence[Patch]:
 @mutant("forcing", seeds=(0,))
 def returning_member_serves() -> Sequence[Patch]:
     """A member goes on whenever it has a majority, however recent."""
-    return [(forced_recovery, "had_majority", lambda forcing, survivor, removed: True)]
+    return [(forced_recovery, "had_majority", lambda recovery, survivor, removed: True)]
 
 
 @mutant("forcing", seeds=(6,))
 def running_majority_gives_way() -> Sequence[Patch]:
     """A forced member stops the others, even if they never lost their majority."""
-    return [(forced_recovery, "had_majority", lambda forcing, survivor, removed: False)]
+    return [
+        (forced_recovery, "had_majority", lambda recovery, survivor, removed: False)
+    ]
 
 
 @mutant("forcing", seeds=(10,))
@@ -51,7 +53,7 @@ def restart_forgets_the_majority() -> Sequence[Patch]:
 @mutant("forcing", seeds=(6,))
 def silent_survivor_is_believed() -> Sequence[Patch]:
     """A member leaves a working majority after a rejection that nobody explains."""
-    return [(RecoveryCheck, "_check_rejection", lambda self, peer: None)]
+    return [(RecoveryCheck, "_verify_rejection", lambda self, peer: None)]
 
 
 @mutant("forcing", seeds=(0,))

@@ -1,10 +1,25 @@
-"""The record of a store's restores and forced recoveries, and the decision on it.
+"""A store's record of its restores and forced recoveries, and the decision on it.
 
-Both events fork a store's history, so a member can later meet the other branch: at a
-peer, or in an archive. The members share one record of them, and ``decide`` says which
-branch gives way. docs/design/identity.md has the reasons.
+A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
+removes all others and continues alone. Like a restore from a backup, that splits the
+store's history into two *branches*. A member can later meet the other branch, at a
+former peer or in an archive (the continuous backup), and must then know whether it may
+serve.
 
-The field names are part of the stored data and of the peer protocol.
+All members of a cluster must reach the same answer, so they replicate one record,
+``Recoveries``. ``decide`` uses the first row that matches:
+
+    removed by the survivor?  further finding                       verdict
+    ------------------------  ------------------------------------  -----------
+    yes                       the removed members kept a quorum     SERVE_SPLIT
+    yes                       can rejoin, and has no extra writes   REJOIN
+    yes                       otherwise                             STOP
+    no                        an operator chose this branch last    SERVE
+    no                        the other branch has extra writes     STOP
+    no                        otherwise                             SERVE
+
+The encoded field names are part of the stored data and of the peer protocol. See also
+docs/design/identity.md.
 """
 
 from __future__ import annotations
@@ -16,17 +31,21 @@ import msgspec
 
 
 class Restore(msgspec.Struct, frozen=True):
-    """A store was created from a backup or an archive."""
+    """The store was created from a backup or an archive.
+
+    Clients may have seen later revisions than the restored one. So that no revision is
+    used twice, the restored store *jumps* to a much higher one.
+    """
 
     revision: int
     """The restored revision."""
     jumped_to: int = 0
-    """The revision from which the store went on; 0 until its members have agreed on it.
+    """The revision after the jump; 0 until the members have agreed on it.
 
-    It equals ``revision`` after an exact restore.
+    It equals ``revision`` if the restore was told not to jump.
     """
     note: str = ""
-    """``History.note`` of the restore's source, if any."""
+    """A text from the restore's source (``listener.History.note``), if any."""
 
     @property
     def skipped(self) -> range:
@@ -35,7 +54,7 @@ class Restore(msgspec.Struct, frozen=True):
 
 
 class Forcing(msgspec.Struct, frozen=True):
-    """A member, the *survivor*, was forced to go on alone with its data."""
+    """One start with ``--force-new-cluster`` that took effect."""
 
     unix_time: float
     """The time of the recovery by the survivor's clock. It also serves as its ID."""
@@ -44,18 +63,25 @@ class Forcing(msgspec.Struct, frozen=True):
     log_end: tuple[int, int] = (0, 0)
     """The term and the index of the survivor's last entry before the recovery."""
     survivor: int = 0
+    """The ID of the member that was started with the flag."""
     is_chosen: bool = False
-    """True if the operator asked for this very start; a leftover flag does not count."""
+    """True if the operator added the flag for this start, and so *chose* this data.
+
+    A flag that was left in the configuration after an earlier recovery is no choice.
+    """
 
 
 class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The record. Each list is in the order of time."""
+    """The record. Each tuple has its oldest item first."""
 
     restores: tuple[Restore, ...] = ()
     forcings: tuple[Forcing, ...] = ()
-    """Those since the last restore, which replaces all members."""
-    outlived: frozenset[float] = frozenset()
-    """The IDs of former peers' forcings, during which this cluster kept its majority."""
+    """The forced recoveries since the last restore, which replaces all members."""
+    splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
+    """The IDs of former peers' forced recoveries that caused a split brain.
+
+    This cluster kept its quorum during each of them, and continued to serve.
+    """
 
     @property
     def last_restore(self) -> Restore | None:
@@ -63,26 +89,29 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def chosen_at(self) -> float:
-        """The Unix time at which an operator last chose this data by force, or 0."""
-        times = (forcing.unix_time for forcing in self.forcings if forcing.is_chosen)
+        """The Unix time of the last forced recovery that an operator chose, or 0."""
+        times = (recovery.unix_time for recovery in self.forcings if recovery.is_chosen)
         return max(times, default=0.0)
 
     def with_forcings_of(self, other: Recoveries) -> Recoveries:
-        """Add another record's ``forcings`` and ``outlived``, in any order and often."""
+        """Return this record with another's forced recoveries and splits added.
+
+        The order of such merges does not matter, and neither does a repetition.
+        """
         by_time = {each.unix_time: each for each in (*other.forcings, *self.forcings)}
-        forcings = tuple(by_time[unix_time] for unix_time in sorted(by_time))
-        return Recoveries(self.restores, forcings, self.outlived | other.outlived)
+        merged = tuple(by_time[unix_time] for unix_time in sorted(by_time))
+        return Recoveries(self.restores, merged, self.splits | other.splits)
 
 
 class Findings(NamedTuple):
-    """The facts about a member's history, and about another branch of its store's."""
+    """The facts about a member's own branch, and about the one that it has met."""
 
     is_forced_out: bool = False
-    """A survivor on the other branch has removed this member."""
+    """The survivor on the other branch has removed this member."""
     kept_majority: bool = False
-    """The removed members had a working majority at that time."""
+    """The removed members had a working quorum at that time."""
     can_rejoin: bool = False
-    """This member starts over by itself after a removal."""
+    """After a removal, this member joins again by itself (``--auto-membership``)."""
     has_more: bool = False
     """This member may have acknowledged writes that the other branch lacks."""
     other_has_more: bool = False
@@ -95,17 +124,18 @@ class Findings(NamedTuple):
 
 class Verdict(StrEnum):
     SERVE = "serve"
-    SERVE_APART = "serve, and report that the cluster is split"
+    SERVE_SPLIT = "serve, and report that the cluster is split"
     REJOIN = "leave like any removed member, and join again"
     STOP = "stop, and keep the data"
 
 
 def decide(found: Findings) -> Verdict:
-    """Return what a member does on meeting another branch. The first rule that fits holds."""
+    """Return the action for a member that meets another branch; see the table above."""
     if found.is_forced_out:
         if found.kept_majority:
-            # The forcing was a mistake or a partition, and clients have been served here.
-            return Verdict.SERVE_APART
+            # The recovery was a mistake, or made during a partition. Clients have been
+            # served here all along, and stopping would cause an outage.
+            return Verdict.SERVE_SPLIT
         if found.can_rejoin and not found.has_more:
             return Verdict.REJOIN
         # Only an operator may give up writes that may have been acknowledged.
@@ -113,4 +143,5 @@ def decide(found: Findings) -> Verdict:
     if found.chosen_at > found.other_chosen_at:
         # The operator has given up whatever the other branch had by then.
         return Verdict.SERVE
+    # Serving would hide acknowledged writes, and reuse their revisions.
     return Verdict.STOP if found.other_has_more else Verdict.SERVE

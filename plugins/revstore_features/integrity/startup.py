@@ -1,4 +1,8 @@
-"""Gives the checks a server's files and peers. The simulator gives them its own."""
+"""Sets up the integrity checks for a server, with its real files and peers.
+
+``ForceCheck`` runs before the member opens its data directory, and ``make_checks``
+returns the checks that run afterwards. The simulator sets up the same checks itself.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +10,15 @@ from random import SystemRandom
 
 from msgspec.structs import replace
 
-from revstore.common.platform import boot_id
 from revstore_features.integrity.agreement.check import DigestCheck
-from revstore_features.integrity.identity.force_flag import ForceFlag
 from revstore_features.integrity.identity.monitor import IdentityMonitor
 from revstore_member.replica.components import Component
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.peers.peering import PeerSettings
 from revstore_member.replica.replica import Replica
+from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
+from revstore_member.replica.startup.force_record import ForceRecord
 from revstore_member.server.hookspecs import Opening, Preparation, Setup
 from revstore_member.server.messenger import PeerMessenger
 
@@ -24,25 +28,35 @@ class ForceCheck(Preparation):
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
-        self._flag: ForceFlag | None = None
+        self._record: ForceRecord | None = None
 
     async def prepare(self, opening: Opening) -> Opening:
         """Raises: ConfigError if a new flag would split a working cluster."""
-        self._flag = None
-        if opening.is_force_chosen:  # An earlier step has found the quorum lost.
-            return opening
-        settings, peers = opening.settings, self._setup.peers
-        flag = self._flag = ForceFlag(settings, RepairFiles.of(settings), boot_id())
-        # An external log decides by itself whether the flag counts.
-        if peers is not None and not self._setup.has_external_log:
-            messenger = PeerMessenger(peers, settings.election_timeout_s)
-            is_forced = await flag.takes_effect(messenger)
-            settings = replace(settings, force_new_cluster=is_forced)
-        return replace(opening, settings=settings, is_force_chosen=flag.record.is_new)
+        self._record = None
+        if opening.is_force_chosen:
+            return opening  # --force-new-cluster-once has already asked the peers.
+        settings = opening.settings
+        record = self._record = ForceRecord.of(settings)
+        if settings.force_new_cluster and not await self._may_force(settings, record):
+            settings = replace(settings, force_new_cluster=False)
+        return replace(opening, settings=settings, is_force_chosen=record.is_new)
 
     def on_opened(self) -> None:
-        if self._flag is not None:
-            self._flag.record.save()
+        """Remember whether this start had the flag, for the next one."""
+        if self._record is not None:
+            self._record.save()
+
+    async def _may_force(self, settings: MemberSettings, record: ForceRecord) -> bool:
+        peers = self._setup.peers
+        # An external log, such as PostgreSQL, decides by itself whether the flag counts.
+        if peers is None or self._setup.has_external_log:
+            return True
+        # Few starts have the flag, so the others do not load this module.
+        from revstore_features.integrity.identity.force_flag import ForceFlag
+
+        flag = ForceFlag(settings, RepairFiles.of(settings), record)
+        messenger = PeerMessenger(peers, settings.election_timeout_s)
+        return await flag.takes_effect(messenger)
 
 
 def make_checks(
@@ -52,13 +66,14 @@ def make_checks(
     files = RepairFiles.of(replica.settings)
     digest_check = DigestCheck(replica, files)
     checks: list[Component] = [digest_check]
-    # With an external log, the log decides who is a member.
+    # With an external log, such as PostgreSQL, the log decides who is a member.
     if peers is not None and not replica.has_external_log:
         messenger = PeerMessenger(peers, replica.settings.election_timeout_s)
         process = SystemRandom().getrandbits(63)
         checks.append(
             IdentityMonitor(replica, files, messenger, process, can_rejoin=can_rejoin)
         )
+    # This file marks data that comes from etcd, and has not been compared yet.
     if files.read_note(layout.MIGRATED) is not None:
         from revstore_features.integrity.agreement.migration_check import MigrationCheck
 

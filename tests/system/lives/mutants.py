@@ -7,11 +7,11 @@ from revstore.cli.main import main
 
 def forcing_stays_with_the_survivor():
     """The members that join later do not learn that the operator chose the data."""
-    from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
+    from revstore_features.integrity.identity import forced_recovery
     from revstore_member.replica.startup import conf_entries
 
     conf_entries._record_entry = lambda forcing: b""
-    RecoveryCheck._exchange_records = lambda self, statuses: None
+    forced_recovery.sync_records = lambda replica, peers: None
 
 
 def empty_archive_is_believed():

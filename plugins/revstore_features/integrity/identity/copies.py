@@ -1,7 +1,10 @@
-"""Keeps a member that runs on a copy of another's data from calling its peers.
+"""Keeps a process on a copy of a member's data directory away from that member's peers.
 
-A copy has the original's IDs, so its connections would displace the original's. A
-starting member therefore first asks who responds at the URLs that its peers call it at.
+A *copy* has the IDs of the *original*, so the peers would accept its connections in
+place of the original's. A starting member therefore listens on its peer port, but
+connects to no peer yet. It first requests the status at its own URLs in the member list,
+to see which process responds there.
+
 ``copy_decision`` has the rules; this module gathers the findings and acts.
 """
 
@@ -40,8 +43,10 @@ if TYPE_CHECKING:
 LOG = logs.get(__name__)
 
 ASK_TIMEOUTS = 2
-"""Election timeouts between the questions of a member that has no proof yet."""
+"""Election timeouts between status requests, until the member is known to be the
+original."""
 REMINDER_S = 60.0
+"""Interval at which a waiting copy logs its error again."""
 ADVICE = (
     "To serve the copy as a new cluster, start one member with --force-new-cluster (or "
     "--force-new-cluster-once), and the others with empty data directories. To move the "
@@ -52,20 +57,27 @@ ADVICE = (
 
 
 class CopyCheck:
-    """Holds the links back, so create it before the replica has any."""
+    """Delays a member's outgoing peer connections until it seems to be the original."""
 
     def __init__(
         self, replica: Replica, files: repair.Files, messenger: Messenger, process: int
     ) -> None:
+        """Call this before the member connects to its peers.
+
+        ``process`` is the random number by which this process knows its own response.
+        """
         self._replica = replica
         self._files = files
         self._messenger = messenger
         self._process = process
         self._flags = GivenFlags.of(replica.settings)
         recorded = repair.read_note(files, layout.DEPLOYMENT, RecordedFlags)
-        self._recorded = recorded or self._flags.update(DEFAULT_FLAGS)
+        # Without a record, there is nothing to compare with, so nothing has changed.
+        self._recorded = recorded or self._flags.applied_to(DEFAULT_FLAGS)
         self._is_settled = False
-        self._ask_at = self._remind_at = -inf
+        """True once this process is known to be the original."""
+        self._ask_at = -inf
+        self._remind_at = -inf
         self._is_called = False
         replica.events.peer_connected.add(self._on_called)
         replica.hold_links()
@@ -76,17 +88,18 @@ class CopyCheck:
     async def run_once(self) -> None:
         """Take the next step. Raises: StorageError."""
         replica = self._replica
+        # After --force-new-cluster, wait until the member list shows the removals.
         if self._is_settled or replica.forks.is_forcing:
             return
         found = self._local_findings()
         if not found.is_certain and replica.clock.now() >= self._ask_at:
-            responder, is_linked = await self._ask(found.listed_urls)
+            responder, is_connected = await self._ask(found.listed_urls)
             if replica.stopped or replica.installing:
                 return
             found = self._local_findings()._replace(
-                responder=responder, is_linked_elsewhere=is_linked
+                responder=responder, is_connected_elsewhere=is_connected
             )
-        self._obey(decide_copy(found))
+        self._act(decide_copy(found))
 
     def _local_findings(self) -> CopyFindings:
         replica = self._replica
@@ -98,10 +111,11 @@ class CopyCheck:
             is_called=self._is_called,
             is_alone=is_alone,
             is_forced=replica.settings.force_new_cluster,
-            has_links=not replica.may_be_copy,
+            has_called_peers=not replica.may_be_copy,
         )
 
     def _listed_urls(self) -> frozenset[str]:
+        """Return the URLs at which the peers expect this member."""
         replica = self._replica
         member = replica.cluster.member(replica.member_id)
         if member is None:
@@ -109,37 +123,39 @@ class CopyCheck:
         return frozenset(member.raft_attributes.peer_urls)
 
     async def _ask(self, urls: frozenset[str]) -> tuple[Responder, bool]:
-        """Return the findings ``responder`` and ``is_linked_elsewhere``."""
+        """Return the process that responds at ``urls``, and ``_is_connected_elsewhere``."""
         replica = self._replica
         statuses = await ask_for_status(self._messenger, replica, urls)
-        responder, is_linked = Responder.NONE, False
+        responder = Responder.NONE
+        is_connected = False
         if any(map(self._is_own, statuses)):
             responder = Responder.ITSELF
-            # The peers matter only then, and a dead one would delay the start.
+            # This may be a cloned machine. Ask the peers only if the token suggests
+            # that, because a dead peer would delay the start.
             if self._flags.has_new_token(self._recorded):
-                is_linked = await self._is_linked_elsewhere()
+                is_connected = await self._is_connected_elsewhere()
         elif any(map(self._is_original, statuses)):
             responder = Responder.ORIGINAL
         pause_s = ASK_TIMEOUTS * replica.settings.election_timeout_s
         self._ask_at = replica.clock.now() + pause_s
-        return responder, is_linked
+        return responder, is_connected
 
-    async def _is_linked_elsewhere(self) -> bool:
+    async def _is_connected_elsewhere(self) -> bool:
+        """Return whether a peer is connected to another process with our member ID."""
         replica = self._replica
         statuses = await ask_for_status(self._messenger, replica, peer_urls(replica))
-        standings = filter(None, (status.standing for status in statuses))
-        return any(replica.member_id in standing.linked for standing in standings)
+        return any(status.is_connected_to(replica.member_id) for status in statuses)
 
     def _is_own(self, status: PeerStatus) -> bool:
         return status.standing is not None and status.standing.process == self._process
 
     def _is_original(self, status: PeerStatus) -> bool:
-        # A stale DNS record can lead the original to a waiting copy.
-        is_waiting = status.standing is not None and status.standing.may_be_copy
-        return status.member_id == self._replica.member_id and not is_waiting
+        # A stale DNS record can lead the original to its copy. So a process that is in
+        # doubt itself does not count.
+        return status.member_id == self._replica.member_id and not status.may_be_copy
 
-    def _obey(self, verdict: CopyVerdict) -> None:
-        self._record(verdict.record)
+    def _act(self, verdict: CopyVerdict) -> None:
+        self._save(verdict.record)
         match verdict.action:
             case CopyAction.ACCEPT:
                 self._is_settled = True
@@ -154,13 +170,13 @@ class CopyCheck:
                 text = f"this member runs on a copy, because {verdict.reason}. {ADVICE}"
                 self._replica.fail(ConfigError(text))
 
-    def _record(self, record: RecordedFlags) -> None:
+    def _save(self, record: RecordedFlags) -> None:
         self._recorded = record
         note = msgspec.json.encode(record, order="deterministic")
         repair.try_note(self._files, layout.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
-        """Propose the change; the next step sees its result."""
+        """Propose a 'member update'. The next ``run_once`` sees its result."""
         replica = self._replica
         if replica.is_leader:
             urls = tuple(replica.settings.peer_urls)

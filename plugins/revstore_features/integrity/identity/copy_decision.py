@@ -1,15 +1,28 @@
-"""Decides whether a member runs on a copy of another's data, without I/O.
+"""Decides whether a process runs on a copy of a member's data directory, without I/O.
 
-The first rule that fits holds:
+A *copy* has the IDs and the member list of the *original*, for example after a volume
+was cloned for a test. Two things tell them apart. Peers connect only to the URLs in the
+member list, which lead to the original. And a copy usually has other flags: another
+``--initial-cluster-token`` (the *token*), and other peer URLs.
 
-1. If a peer calls the member, it is the original, whatever else has changed.
-2. If another process responds at its URLs with its IDs, it is a copy.
-3. If it responds itself, it is the original. But a cloned machine may resolve the
-   original's name to itself, so with a new token, no peer may be linked to its ID.
-4. If nothing responds, it is a copy only if both its token and its URLs have changed
-   since it last ran as the original, or if it was a copy before.
+So a starting member requests the status at its own URLs in the member list.
+``decide_copy`` uses the first row that matches:
 
-A member that has data needs no ``--initial-*`` flags, so an absent flag is no change.
+       finding                                                   the process is
+    -  --------------------------------------------------------  --------------------
+    1  a peer has connected to it                                the original
+    2  it is the only member, and is listed with its own URLs    the original
+    3  it responds itself, and is no cloned machine (see below)  the original
+    4  any process with its IDs responds, or did so before       a copy
+    5  it has --force-new-cluster, and none of the listed URLs   a copy
+    6  both its token and its URLs have changed                  a copy
+    7  otherwise                                                 presumed the original
+
+A cloned machine may resolve the original's host name to itself. It is recognized by a
+new token, together with a peer that is already connected to its member ID, or with an
+earlier finding that it is a copy.
+
+``copies`` gathers the findings and acts.
 """
 
 from __future__ import annotations
@@ -25,19 +38,23 @@ from revstore_member.replica.settings import MemberSettings
 
 
 class RecordedFlags(msgspec.Struct, frozen=True):
-    """The flags that a directory's member last had as the original."""
+    """The flags of the last run as the original, as saved in ``deployment.json``."""
 
     token: str
     peer_urls: frozenset[str]
     is_copy: bool = False
-    """The original has responded since then."""
+    """True if the original has responded since then, so that this is a copy."""
 
 
 DEFAULT_FLAGS = RecordedFlags(DEFAULT_TOKEN, frozenset({DEFAULT_PEER_URL}))
 
 
 class GivenFlags(NamedTuple):
-    """The flags of this start. One that has its default is empty."""
+    """The flags of this start. One that has its default value is empty.
+
+    A member that has data needs no ``--initial-*`` flags, so an absent flag must not
+    count as a change.
+    """
 
     token: str = ""
     peer_urls: frozenset[str] = frozenset()
@@ -51,8 +68,8 @@ class GivenFlags(NamedTuple):
             peer_urls=frozenset() if urls == {DEFAULT_PEER_URL} else urls,
         )
 
-    def update(self, recorded: RecordedFlags) -> RecordedFlags:
-        """Return the original's record. An absent flag keeps its recorded value."""
+    def applied_to(self, recorded: RecordedFlags) -> RecordedFlags:
+        """Return the record for a run as the original. Absent flags keep their values."""
         return RecordedFlags(
             self.token or recorded.token, self.peer_urls or recorded.peer_urls
         )
@@ -60,7 +77,7 @@ class GivenFlags(NamedTuple):
     def has_new_token(self, recorded: RecordedFlags) -> bool:
         return bool(self.token) and self.token != recorded.token
 
-    def is_away_from(self, urls: frozenset[str]) -> bool:
+    def has_none_of(self, urls: frozenset[str]) -> bool:
         """Return whether peer URLs were given, and none is among ``urls``."""
         return bool(self.peer_urls) and self.peer_urls.isdisjoint(urls)
 
@@ -82,24 +99,27 @@ class CopyFindings(NamedTuple):
     """This member's URLs in the member list."""
     responder: Responder = Responder.NONE
     is_called: bool = False
-    is_linked_elsewhere: bool = False
+    """A peer has connected to this process."""
+    is_connected_elsewhere: bool = False
     """A peer has a connection to a process with this member's ID."""
     is_alone: bool = False
+    """The member list has no other member."""
     is_forced: bool = False
-    has_links: bool = False
-    """This process has begun to call its peers."""
+    """This start has ``--force-new-cluster``."""
+    has_called_peers: bool = False
+    """This process has begun to connect to its peers."""
 
     @property
     def is_certain(self) -> bool:
-        """True if the member is the original, whichever process may respond."""
-        own_urls = self.flags.update(DEFAULT_FLAGS).peer_urls
+        """True in rows 1 and 2, which need no status request."""
+        own_urls = self.flags.applied_to(DEFAULT_FLAGS).peer_urls
         return self.is_called or (self.is_alone and self.listed_urls == own_urls)
 
 
 class CopyAction(StrEnum):
     ACCEPT = "run as the original"
     PRESUME = "run as the original, and keep asking"
-    WAIT = "call no peer, and keep asking"
+    WAIT = "connect to no peer, and keep asking"
     TAKE_OWN_URLS = "put its own URLs into the member list"
     EXIT = "exit"
 
@@ -109,48 +129,52 @@ class CopyVerdict(NamedTuple):
     record: RecordedFlags
     """The record to keep for later decisions."""
     reason: str = ""
-    """The evidence that the member is a copy."""
+    """The evidence that the process is a copy; empty for the original."""
 
 
 def decide_copy(found: CopyFindings) -> CopyVerdict:
-    """Return what a member does next."""
-    as_original = found.flags.update(found.recorded)
+    """Return the member's next step; see the table above."""
+    as_original = found.flags.applied_to(found.recorded)
     finds_itself = found.responder is Responder.ITSELF and not _is_clone(found)
     if found.is_certain or finds_itself:
         return CopyVerdict(CopyAction.ACCEPT, as_original)
 
     record = found.recorded
     if found.responder is not Responder.NONE:
+        # Remember this, because the original may be down at the next start. A suspicion
+        # from flags alone is not saved, so that correcting them ends it.
         record = replace(record, is_copy=True)
     reason = _find_evidence(found, record)
     if not reason:
+        # Row 7. The original may only be down, so keep asking while there are peers.
         action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
         return CopyVerdict(action, as_original)
-    if found.has_links:
-        # Only a new start can close the links without a trace.
+    if found.has_called_peers:
+        # Its connections cannot be taken back. After a restart, it waits instead.
         return CopyVerdict(CopyAction.EXIT, record, reason)
     if found.is_alone:
-        # It disturbs no peer, but the members that join it would call the original.
+        # It disturbs no peer, but the members that join it would reach the original.
         return CopyVerdict(CopyAction.TAKE_OWN_URLS, record, reason)
     return CopyVerdict(CopyAction.WAIT, record, reason)
 
 
 def _is_clone(found: CopyFindings) -> bool:
-    """The exception in rule 3."""
+    """Return whether a process that has reached itself is a cloned machine."""
     if found.is_alone or not found.flags.has_new_token(found.recorded):
         return False
-    return found.recorded.is_copy or found.is_linked_elsewhere
+    return found.recorded.is_copy or found.is_connected_elsewhere
 
 
 def _find_evidence(found: CopyFindings, record: RecordedFlags) -> str:
-    """Return the reason to take the member for a copy, or ""."""
+    """Return the evidence for a copy (rows 4 to 6), or an empty string."""
     flags = found.flags
     place = ", ".join(sorted(found.listed_urls))
     if record.is_copy:
         return f"another process with its ID has been found at {place}"
-    if found.is_forced and flags.is_away_from(found.listed_urls):
+    if found.is_forced and flags.has_none_of(found.listed_urls):
         return f"it was forced at other URLs than {place}"
-    has_moved = flags.is_away_from(record.peer_urls | found.listed_urls)
+    # One change alone proves nothing: an original can move, or get a new token.
+    has_moved = flags.has_none_of(record.peer_urls | found.listed_urls)
     if has_moved and flags.has_new_token(record):
         return (
             f"its data was written with the token {record.token!r}, by the member at "

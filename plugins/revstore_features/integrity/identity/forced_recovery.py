@@ -1,22 +1,33 @@
-"""Decides what a member does on learning that a peer was forced on without it.
+"""Handles a peer's ``--force-new-cluster``, on a member that it has removed.
 
-A member asks its peers before it serves, and again whenever one rejects it as removed.
-The survivor of a forced recovery responds with its record. This module gathers the
-findings for ``revstore.interfaces.recoveries.decide``, and acts on the verdict. With the
-peers in its own cluster, the member exchanges what one of their records lacks.
+That peer, the *survivor*, has continued alone under the same cluster ID. The removal is
+only in its own log, so this member must find out by asking. It requests its peers'
+status before it serves, and again whenever one *rejects* it, that is, refuses its
+connection because it was removed.
 
-A survivor may be silent, or too old to have a record. Its rejection then counts, unless
-the member has kept its majority, and the survivor is silent or was linked to this process.
+A rejection normally stops a member (``Removal``). But a survivor also rejects members
+that kept their quorum and served clients all along, and those must not stop.
+``classify_peer`` uses the first row that matches:
+
+    the peer's status                 PeerKind         its rejections
+    --------------------------------  ---------------  -------------------------------
+    has a recovery that removed us    SURVIVOR         are ignored; ``decide`` says
+                                                       whether this member stops
+    lists us as a member              MEMBER           count
+    omits us; we were connected       SUSPECT          stay as a read has judged them
+    omits us; we never were           FORMER_MEMBER    count
+
+A survivor may also be unreachable, or have no record of its recovery. So if a rejection
+comes from a peer that is silent, or that this process was once connected to, a
+linearizable read judges it (``_verify_rejection``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import reduce
+from enum import Enum, auto
 from math import inf
 from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
 
 from revstore.common import logs
 from revstore.errors import ApiError, DivergedError
@@ -27,6 +38,7 @@ from revstore.interfaces.recoveries import (
     Verdict,
     decide,
 )
+from revstore_features.integrity.identity.record_sync import sync_records
 from revstore_member.replica.peers.peer_status import (
     PeerStatus,
     ask_for_status,
@@ -41,33 +53,49 @@ if TYPE_CHECKING:
 LOG = logs.get(__name__)
 
 ASK_TIMEOUTS = 2
-"""Election timeouts between the questions to a survivor that is already known."""
+"""Election timeouts between status requests, for as long as the cluster is split."""
 REMINDER_S = 60.0
+"""Interval at which a split is logged again."""
 
 
-def find_forcing(peer: PeerStatus, member_id: int) -> Forcing | None:
-    """Return the recovery in which a peer removed a member, if any."""
-    forcings = peer.standing.forcings if peer.standing else ()
-    return next((each for each in forcings if member_id in each.removed), None)
+class PeerKind(Enum):
+    """A responding peer's relation to this member; see the table above."""
+
+    SURVIVOR = auto()
+    MEMBER = auto()
+    SUSPECT = auto()
+    FORMER_MEMBER = auto()
+
+
+def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> PeerKind:
+    """Classify a peer. ``was_connected`` refers to the lifetime of this process."""
+    if peer.find_recovery_without(member_id) is not None:
+        return PeerKind.SURVIVOR
+    if peer.lists(member_id):
+        return PeerKind.MEMBER
+    # We were running when it dropped us, so an ordinary removal should be in our log
+    # too. Without a connection, we may simply have been removed while we were down.
+    return PeerKind.SUSPECT if was_connected else PeerKind.FORMER_MEMBER
 
 
 def had_majority(
-    forcing: Forcing, survivor: Standing, removed: Sequence[Standing]
+    recovery: Forcing, survivor: Standing, removed: Sequence[Standing]
 ) -> bool:
-    """Return ``Findings.kept_majority``.
+    """Return whether the removed members had a working quorum during a recovery.
 
-    It compares two durations, so the machines' clocks need not agree. A negative
-    age proves nothing, since the survivor's clock has been set back.
+    They did if one of them has had a leader since before it, or has recorded that
+    earlier. This compares two durations, so the machines' clocks need not agree.
     """
-    age_s = survivor.unix_time - forcing.unix_time
+    age_s = survivor.unix_time - recovery.unix_time
+    # A negative age proves nothing: the survivor's clock has been set back.
     return any(
-        forcing.unix_time in member.outlived or 0 <= age_s < member.majority_s
+        recovery.unix_time in member.splits or 0 <= age_s < member.majority_s
         for member in removed
     )
 
 
 class RecoveryCheck:
-    """The side of a member that may have been forced out."""
+    """Asks the peers whether one has removed this member by force, and acts on that."""
 
     def __init__(
         self,
@@ -76,131 +104,133 @@ class RecoveryCheck:
         *,
         can_rejoin: bool,
     ) -> None:
-        """A member that ``can_rejoin`` starts over by itself after a removal."""
+        """A member that ``can_rejoin`` joins again by itself after a removal."""
         self._replica = replica
         self._messenger = messenger
         self._can_rejoin = can_rejoin
         self._removal = replica.membership.removal
-        # The operator has chosen this member's data, whatever its former peers say.
         self.has_asked = replica.settings.force_new_cluster
-        self._other_sides: dict[int, set[int]] = {}
-        """The members of each survivor's cluster, whose rejections do not count."""
-        self._once_linked: set[int] = set()
-        self._ask_at = self._remind_at = -inf
+        """True after the first check. A survivor skips it: the operator has chosen its
+        data, whatever its former peers say."""
+        self._ignored: dict[int, set[int]] = {}
+        """By survivor, the members of its cluster. Their rejections do not count."""
+        self._once_connected: set[int] = set()
+        """The peers that this process has had a connection to."""
+        self._ask_at = -inf
+        self._remind_at = -inf
 
     async def run_once(self, own: Standing) -> None:
         """Ask the peers if there is a reason to. Raises: StorageError."""
         replica = self._replica
-        self._once_linked |= own.linked
-        is_due = bool(self._other_sides) and replica.clock.now() >= self._ask_at
-        if self.has_asked and not (is_due or self._removal.hearsay):
+        self._once_connected |= own.connected
+        if not self._must_ask():
             return
         statuses = await ask_for_status(self._messenger, replica, peer_urls(replica))
         pause_s = ASK_TIMEOUTS * replica.settings.election_timeout_s
         self._ask_at = replica.clock.now() + pause_s
         for status in statuses:
             if not replica.stopped:
-                self._examine(status, own, statuses)
+                self._handle_status(status, own, statuses)
         if not (replica.stopped or replica.installing):
-            self._exchange_records(statuses)
+            sync_records(replica, statuses)
         responded = {status.member_id for status in statuses}
         for peer in self._removal.hearsay:
-            if peer in self._once_linked or peer not in responded:
-                self._check_rejection(peer)
+            if peer in self._once_connected or peer not in responded:
+                self._verify_rejection(peer)
         self.has_asked = True
 
-    def _examine(
+    def _must_ask(self) -> bool:
+        # ``hearsay`` has the peers whose rejection our own log has not confirmed.
+        if not self.has_asked or self._removal.hearsay:
+            return True
+        # During a split, keep asking, to notice when an operator has resolved it.
+        return bool(self._ignored) and self._replica.clock.now() >= self._ask_at
+
+    def _handle_status(
         self, peer: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
     ) -> None:
-        forcing = find_forcing(peer, self._replica.member_id)
-        if forcing is None or peer.standing is None:
-            self._on_no_record(peer)
-            return
-        others = {member.id for member in peer.members} - forcing.removed
-        self._set_other_side(peer.member_id, others)
+        replica = self._replica
+        was_connected = peer.member_id in self._once_connected
+        match classify_peer(peer, replica.member_id, was_connected=was_connected):
+            case PeerKind.SURVIVOR:
+                self._handle_survivor(peer, own, statuses)
+            case PeerKind.MEMBER:
+                self._set_ignored(peer.member_id, set())
+                if peer.standing is not None:
+                    # Otherwise, a rolling restart would make the quorum look younger
+                    # than a recovery that it has worked through.
+                    replica.leadership.inherit_majority(peer.standing.majority_s)
+            case PeerKind.SUSPECT:
+                pass  # Keep the result of ``_verify_rejection``.
+            case PeerKind.FORMER_MEMBER:
+                self._set_ignored(peer.member_id, set())
+
+    def _handle_survivor(
+        self, survivor: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
+    ) -> None:
+        recovery = survivor.find_recovery_without(self._replica.member_id)
+        assert recovery is not None
+        assert survivor.standing is not None
+        # The members that have joined the survivor reject us too.
+        its_members = {member.id for member in survivor.members} - recovery.removed
+        self._set_ignored(survivor.member_id, its_members)
         removed = [
             status.standing
             for status in statuses
-            if status.standing is not None and status.member_id in forcing.removed
+            if status.standing is not None and status.member_id in recovery.removed
         ]
         found = Findings(
             is_forced_out=True,
-            kept_majority=had_majority(forcing, peer.standing, [own, *removed]),
+            kept_majority=had_majority(recovery, survivor.standing, [own, *removed]),
             can_rejoin=self._can_rejoin,
-            has_more=log_end(self._replica.wal) > forcing.log_end,
+            has_more=log_end(self._replica.wal) > recovery.log_end,
         )
         verdict = decide(found)
-        if verdict is Verdict.SERVE_APART:
-            self._go_on(peer.member_id, forcing)
+        if verdict is Verdict.SERVE_SPLIT:
+            self._keep_serving(survivor.member_id, recovery)
         else:
-            self._give_way(peer.member_id, verdict, found)
+            self._stop(survivor.member_id, verdict, found)
 
-    def _exchange_records(self, statuses: Sequence[PeerStatus]) -> None:
-        """Complete the records of this cluster's members.
+    def _verify_rejection(self, peer: int) -> None:
+        """Ignore a peer's rejection if our own cluster has not removed this member.
 
-        A member lacks the additions that were made while it ran an earlier release, and
-        those that a peer has converted from its notes.
+        A linearizable read waits for all committed entries. If it succeeds and no
+        removal has been applied, the peer is in a cluster of its own.
         """
-        replica = self._replica
-        standings = [peer.standing for peer in statuses if self._is_on_same_side(peer)]
-        records = [each.recoveries for each in standings if each and each.recoveries]
-        records.append(replace(replica.store.recoveries, restores=()))
-        complete = reduce(Recoveries.with_forcings_of, records)
-        if any(record != complete for record in records):
-            replica.recovery_record.spread(complete)
-
-    def _is_on_same_side(self, peer: PeerStatus) -> bool:
-        replica = self._replica
-        lists_us = any(member.id == replica.member_id for member in peer.members)
-        # Until they have replayed their logs, the two sides of a recovery list each other.
-        removed = {
-            m for each in replica.store.recoveries.forcings for m in each.removed
-        }
-        is_apart = peer.member_id in removed or find_forcing(peer, replica.member_id)
-        return lists_us and peer.member_id in replica.member_ids and not is_apart
-
-    def _on_no_record(self, peer: PeerStatus) -> None:
-        """Handle a peer that has no record of forcing this member out."""
-        replica = self._replica
-        is_listed = any(member.id == replica.member_id for member in peer.members)
-        # ``_check_rejection`` has decided on a former peer that no longer lists it.
-        if is_listed or peer.member_id not in self._once_linked:
-            self._set_other_side(peer.member_id, set())
-        if is_listed and peer.standing is not None:
-            replica.leadership.inherit_majority(peer.standing.majority_s)
-
-    def _check_rejection(self, peer: int) -> None:
-        """Disregard a rejection if a read, which would see a real removal, does not."""
         replica = self._replica
 
         def on_read(error: ApiError | None) -> None:
             if error is None and peer in self._removal.hearsay:
-                self._set_other_side(peer, {peer})
+                self._set_ignored(peer, {peer})
                 self._report_split(peer)
 
+        # Only a quorum that is older than the rejection may overrule it. A newer one
+        # may consist of members that were down during the recovery.
         if replica.leadership.majority_s() > self._removal.waited_s():
             replica.read(on_read)
             replica.shell.request_pump()
 
-    def _set_other_side(self, survivor: int, members: set[int]) -> None:
-        self._other_sides.pop(survivor, None)
+    def _set_ignored(self, survivor: int, members: set[int]) -> None:
+        """Ignore the rejections from a survivor's cluster; an empty set ends that."""
+        self._ignored.pop(survivor, None)
         if members:
-            self._other_sides[survivor] = members
-        self._removal.disregard(set().union(*self._other_sides.values()))
+            self._ignored[survivor] = members
+        self._removal.disregard(set().union(*self._ignored.values()))
 
-    def _go_on(self, survivor: int, forcing: Forcing) -> None:
-        """The majority may have just been lost, so an entry or a read must confirm it."""
+    def _keep_serving(self, survivor: int, recovery: Forcing) -> None:
+        """Record the split, so that a restart does not forget it, and report it."""
         replica = self._replica
 
+        # The quorum may just have been lost, so a read or a write must confirm it.
         def on_confirmed(is_confirmed: bool) -> None:
             if is_confirmed:
                 self._report_split(survivor)
 
-        if forcing.unix_time in replica.store.recoveries.outlived:
+        if recovery.unix_time in replica.store.recoveries.splits:
             replica.read(lambda error: on_confirmed(error is None))
         else:
-            outlived = Recoveries(outlived=frozenset({forcing.unix_time}))
-            replica.recovery_record.propose(outlived, on_confirmed)
+            addition = Recoveries(splits=frozenset({recovery.unix_time}))
+            replica.recovery_record.propose(addition, on_confirmed)
         replica.shell.request_pump()
 
     def _report_split(self, survivor: int) -> None:
@@ -214,7 +244,8 @@ class RecoveryCheck:
                 member=f"{survivor:x}",
             )
 
-    def _give_way(self, survivor: int, verdict: Verdict, found: Findings) -> None:
+    def _stop(self, survivor: int, verdict: Verdict, found: Findings) -> None:
+        """Leave like a removed member, or exit with advice for the operator."""
         replica = self._replica
         text = f"member {survivor:x} was forced into a new cluster without this member"
         if verdict is Verdict.REJOIN:

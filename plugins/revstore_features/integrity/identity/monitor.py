@@ -1,4 +1,13 @@
-"""Runs a member's checks of its identity, for the server and the simulator alike."""
+"""The background task that checks whether a running member may act as that member.
+
+It runs two checks in turn, and delays the start until both have passed:
+
+1. ``CopyCheck``: does this process run on a copy of another member's data directory?
+2. ``RecoveryCheck``: has a peer removed this member with ``--force-new-cluster``?
+
+It also reports the facts that the peers need for their own checks. All network access
+goes through a ``Messenger``, so the simulator runs this code too.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +31,7 @@ PAUSE_TIMEOUTS = 0.5
 
 
 class IdentityMonitor(Component):
-    """Create it before the links."""
+    """Runs the checks. Create it before the member connects to its peers."""
 
     def __init__(
         self,
@@ -33,7 +42,10 @@ class IdentityMonitor(Component):
         *,
         can_rejoin: bool,
     ) -> None:
-        """``process`` is a random number. See ``RecoveryCheck`` for ``can_rejoin``."""
+        """``process`` is a random number that identifies this process.
+
+        A member that ``can_rejoin`` joins again by itself after a removal.
+        """
         self._replica = replica
         self._messenger = messenger
         self._process = process
@@ -43,8 +55,9 @@ class IdentityMonitor(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         replica = self._replica
-        is_in_doubt = replica.may_be_copy or replica.membership.removal.hearsay
-        return self._recovery.has_asked and not is_in_doubt
+        # A peer says that this member was removed, and the log has not confirmed it.
+        is_rejected = bool(replica.membership.removal.hearsay)
+        return self._recovery.has_asked and not replica.may_be_copy and not is_rejected
 
     async def run(self) -> None:
         """Run until the replica stops."""
@@ -52,8 +65,10 @@ class IdentityMonitor(Component):
         pause_s = PAUSE_TIMEOUTS * replica.settings.election_timeout_s
         try:
             while not replica.stopped:
+                # The store cannot be read while a snapshot is being installed.
                 if not replica.installing:
                     await self._copies.run_once()
+                # A copy must leave the original's peers alone.
                 if not (replica.may_be_copy or replica.installing or replica.stopped):
                     await self._recovery.run_once(self.standing())
                 await self._messenger.sleep(pause_s)
@@ -61,18 +76,20 @@ class IdentityMonitor(Component):
             replica.fail(exc)
 
     def standing(self) -> Standing:
+        """Return the facts that this member reports for its peers' checks."""
         replica = self._replica
         record = replica.store.recoveries
+        # A peer computes a recovery's age with our clock, so report only our own.
+        own = tuple(
+            each for each in record.forcings if each.survivor == replica.member_id
+        )
         return Standing(
             process=self._process,
             may_be_copy=replica.may_be_copy,
-            linked=frozenset(filter(replica.is_reachable, replica.member_ids)),
+            connected=frozenset(filter(replica.is_reachable, replica.member_ids)),
             unix_time=replica.wall_now(),
-            # A peer takes their age from this member's clock, which is the survivor's.
-            forcings=tuple(
-                f for f in record.forcings if f.survivor == replica.member_id
-            ),
+            own_recoveries=own,
             majority_s=replica.leadership.majority_s(),
-            outlived=record.outlived,
+            splits=record.splits,
             recoveries=replace(record, restores=()),
         )

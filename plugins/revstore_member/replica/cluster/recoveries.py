@@ -1,8 +1,12 @@
-"""A running member's part in the record of restores and forcings.
+"""Proposes additions to the cluster's record of restores and forced recoveries.
 
-A restored store serves only once it has skipped the revisions that clients may have seen.
-Its members may have been restored at different times, so the leader chooses the new
-revision, in the first request of its term.
+The record is ``Recoveries``, and every member has a copy of it. There are two kinds of
+addition that a member must make before it serves:
+
+- **The jump after a restore.** Clients may have seen later revisions than the restored
+  one, so the store *jumps* to a much higher revision. The members may have been restored
+  at different times, so the leader chooses it, in the first request of its term.
+- **Uses of ``--force-new-cluster``** that only some members know of (``share``).
 """
 
 from __future__ import annotations
@@ -51,23 +55,27 @@ class RecoveryRecord(Component):
         self._proposer = proposer
         self._flusher = flusher
         self._is_proposing = False
-        self._has_news = False
-        """True while a peer's record may lack a forcing that this member's has."""
+        self._must_share = False
+        """True while a peer's record may lack a recovery that this member's has."""
 
     def may_serve(self) -> bool:
-        return not self._has_news and self._pending_restore() is None
+        return not self._must_share and self._pending_restore() is None
 
     def tick(self, now: float) -> None:
         self.propose_if_due()
 
-    def spread(self, other: Recoveries) -> None:
-        """Add another record's forcings to this member's, and then to all the others'."""
+    def share(self, other: Recoveries) -> None:
+        """Add another record's forced recoveries to ours, and then to every member's."""
         add_forcings(self._store, other)
-        self._has_news = True
+        self._must_share = True
         self.propose_if_due()
 
     def propose_if_due(self) -> None:
-        """Call this as soon as the member leads, before it can expire a lease."""
+        """Propose the next addition, if there is one. A failed one is retried.
+
+        Call this as soon as the member leads. Any other write, such as the expiry of a
+        lease, would otherwise reuse a revision before the jump.
+        """
         if self._is_proposing or not self._view.leader:
             return
         if self._view.is_leader and (restore := self._pending_restore()):
@@ -80,10 +88,10 @@ class RecoveryRecord(Component):
             self._is_proposing = True
             jump = Recoveries((replace(restore, jumped_to=target),))
             self.propose(jump, self._on_jump_finished)
-        elif self._has_news:
+        elif self._must_share:
             self._is_proposing = True
-            forcings = replace(self._store.recoveries, restores=())
-            self.propose(forcings, self._on_spread_finished)
+            additions = replace(self._store.recoveries, restores=())
+            self.propose(additions, self._on_shared)
 
     def propose(self, additions: Recoveries, done: Callable[[bool], None]) -> None:
         """Add to every member's record. ``done`` gets True if that is known to be done."""
@@ -96,22 +104,24 @@ class RecoveryRecord(Component):
             done(is_applied)
 
         request = make_request(additions)
+        # It is a lease checkpoint without leases, which has no effect in etcd.
         self._proposer.propose_internal(Tag.LEASE_CHECKPOINT, request, on_result)
 
     def _on_jump_finished(self, is_applied: bool) -> None:
         self._is_proposing = False
 
-    def _on_spread_finished(self, is_applied: bool) -> None:
+    def _on_shared(self, is_applied: bool) -> None:
         self._is_proposing = False
-        self._has_news = not is_applied
+        self._must_share = not is_applied
 
     def _pending_restore(self) -> Restore | None:
+        """Return the restore that still needs its jump, if there is one."""
         store = self._store
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
-        # A release without the record has then served the store, and may still be among
-        # its members. It would ignore the jump.
+        # If the store has served without a jump, a release without the record ran it.
+        # That may still be among the members, and would ignore a jump now.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

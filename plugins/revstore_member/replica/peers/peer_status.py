@@ -1,4 +1,9 @@
-"""The question that a member asks its peers before a repair, and before it serves."""
+"""The status request, by which a process learns a member's view of its cluster.
+
+It goes to a member's peer URL, and needs neither a Raft connection nor an open data
+directory at the sender. A damaged member uses it to find a peer to repair itself from,
+and a starting one to check that it still belongs to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from google.protobuf.message import DecodeError
 
+from revstore.interfaces.recoveries import Forcing
 from revstore.proto import rpc_pb2
 from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.replica import Replica
@@ -24,10 +30,11 @@ class KnownMember(msgspec.Struct, frozen=True):
     id: int
     peer_urls: tuple[str, ...]
     has_started: bool
+    """True once the member has published its client URLs."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """A running member's view of its cluster."""
+    """A running member's response. Peers rely on the encoded field names."""
 
     member_id: int
     cluster_id: int
@@ -38,9 +45,34 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """The members that follow this one, and itself; empty unless it is the leader."""
     backend: str = ""
     backend_bytes: int = 0
-    """The engine, and the space that its live data takes; unknown on etcd's protocol."""
+    """The backend's name, and the size of its live data; unknown on etcd's protocol."""
     standing: Standing | None = None
-    """None on etcd's protocol, and while the member is starting."""
+    """The facts for detecting copies and forced recoveries.
+
+    None on etcd's protocol, and while the member is starting.
+    """
+
+    @property
+    def is_leader(self) -> bool:
+        return bool(self.active)
+
+    @property
+    def may_be_copy(self) -> bool:
+        """True if the sender may run on a copy of another member's data directory."""
+        return self.standing is not None and self.standing.may_be_copy
+
+    def lists(self, member_id: int) -> bool:
+        """Return whether the sender's member list has this member."""
+        return any(member.id == member_id for member in self.members)
+
+    def is_connected_to(self, member_id: int) -> bool:
+        """Return whether the sender reports a connection to a process with this ID."""
+        return self.standing is not None and member_id in self.standing.connected
+
+    def find_recovery_without(self, member_id: int) -> Forcing | None:
+        """Return the sender's ``--force-new-cluster`` that removed a member, if any."""
+        recoveries = self.standing.own_recoveries if self.standing else ()
+        return next((each for each in recoveries if member_id in each.removed), None)
 
     def find(self, peer_urls: Collection[str]) -> KnownMember | None:
         """Return the member that has one of these URLs."""
@@ -74,7 +106,7 @@ def known_members(replica: Replica) -> tuple[KnownMember, ...]:
 def describe_status(
     replica: Replica, standing: Standing | None = None
 ) -> PeerStatus | None:
-    """Return this member's response, or None if it has stopped or has no log."""
+    """Return this member's response, or None if it has stopped or its log is external."""
     if replica.stopped or replica.has_external_log:
         return None
     status = replica.consensus.status()
@@ -101,7 +133,7 @@ def peer_urls(replica: Replica) -> set[str]:
 async def ask_for_status(
     messenger: Messenger, replica: Replica, urls: Collection[str]
 ) -> list[PeerStatus]:
-    """Return the responses of the processes that are in the replica's cluster."""
+    """Ask all URLs, and return the responses that have this member's cluster ID."""
     responses = await messenger.ask(sorted(urls), STATUS_REQUEST)
     statuses = filter(None, map(decode_peer_status, responses.values()))
     return [status for status in statuses if status.cluster_id == replica.cluster_id]

@@ -1,7 +1,7 @@
-"""The facts that a member reports so that its peers can detect a split cluster.
+"""The part of ``PeerStatus`` that lets members detect a split cluster or a copy.
 
-They are part of ``PeerStatus``; docs/design/identity.md has the rules that use them.
-They guard against two failures.
+The fields serve the checks in ``revstore_features.integrity.identity``, which guard
+against two failures (docs/design/identity.md).
 
 A forced recovery, in a cluster of A, B and C:
 
@@ -19,7 +19,7 @@ A copied data directory:
 1. A process starts on a copy of B's directory, so it has B's IDs.
 2. If it connected to A and C, it would displace the real B's connections.
 3. So it first asks for the status at B's URLs. If another process responds with B's
-   IDs, it is a copy, and calls no peer.
+   IDs, it is a copy, and connects to no peer.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def log_end(log: LogReader) -> tuple[int, int]:
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """A running member's report on itself. The field names are part of the protocol."""
+    """A running member's report on itself. Peers rely on the encoded field names."""
 
     process: int
     """A random number for this process.
@@ -49,12 +49,12 @@ class Standing(msgspec.Struct, frozen=True):
     A copy has the original's IDs, so only this shows which of the two has responded.
     """
     may_be_copy: bool
-    """True while the member calls no peer, because it may run on a copy.
+    """True while the member connects to no peer, because it may run on a copy.
 
     A stale DNS record can lead the original to its copy. It must not then conclude
     that it is the copy itself.
     """
-    linked: frozenset[int]
+    connected: frozenset[int] = msgspec.field(name="linked")
     """The members that this one has a connection to.
 
     A cloned machine may resolve the original's name to itself, and so get its own
@@ -66,18 +66,21 @@ class Standing(msgspec.Struct, frozen=True):
     A peer subtracts ``Forcing.unix_time`` to get the age of a recovery. Both times are
     from the same clock, so the machines' clocks need not agree.
     """
-    forcings: tuple[Forcing, ...]
+    own_recoveries: tuple[Forcing, ...] = msgspec.field(name="forcings")
     """The forced recoveries in which this member was the survivor."""
     majority_s: float
     """The time for which this member has had a leader, apart from brief elections."""
-    outlived: frozenset[float]
-    """The IDs of the recoveries during which this member's majority kept working.
+    splits: frozenset[float] = msgspec.field(name="outlived")
+    """The IDs of the forced recoveries during which this member kept its quorum.
 
     Suppose that B and C go on (step 5), and later both restart. ``majority_s`` begins
     at 0 again, so they would seem to have been down during the recovery, and would
-    stop. They therefore add its ID to their record, and report it here.
+    stop. They therefore add its ID to ``Recoveries.splits``, and report it here.
     """
     has_confirmed_forcings: bool = True
-    """Always True, since the record is in the log. A peer on 0.7.0 requires the field."""
+    """Always True: ``own_recoveries`` has only those whose removals are in the log.
+
+    Without this field, a peer that keeps no ``recoveries`` would not trust them.
+    """
     recoveries: Recoveries | None = None
-    """The member's record, without the restores; None if its release keeps none."""
+    """The cluster's record of forced recoveries; None if this release keeps none."""

@@ -1,4 +1,9 @@
-"""The note that tells a new ``--force-new-cluster`` from one that was left in place."""
+"""Tells a new ``--force-new-cluster`` from one that was left in the configuration.
+
+Only a new flag is the operator's choice; obeying a leftover one can split the cluster.
+So each start records in ``force-flag.json`` whether it had the flag. The decision that
+uses this is in ``revstore_features.integrity.identity.force_decision``.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ from revstore_member.replica.startup import layout
 
 
 class FlagRecord(msgspec.Struct, frozen=True):
-    """The state of the flag at a directory's last start."""
+    """The content of ``force-flag.json``: the flag at the last start."""
 
     is_given: bool
     boot_id: str = ""
@@ -47,7 +52,8 @@ class ForceRecord:
     def find_age(self) -> FlagAge:
         previous = self._previous
         if previous is None:
-            # A server of 0.6.0 has written this note, but none about the flag.
+            # A directory with ``deployment.json`` has run before, in a release that did
+            # not record the flag. It may have had the flag then.
             has_served = self._files.read_note(layout.DEPLOYMENT) is not None
             return FlagAge.LEFTOVER if has_served else FlagAge.NEW
         if not previous.is_given:
@@ -56,7 +62,10 @@ class ForceRecord:
         return FlagAge.LEFTOVER if is_same_boot else FlagAge.REBOOTED
 
     def keep_previous(self) -> None:
-        """Say that the flag has no effect this time."""
+        """Make ``save`` keep the old record, because the flag was ignored.
+
+        With this boot's ID, a flag from before a reboot could act at the next restart.
+        """
         if self._previous is not None:
             self._record = self._previous
 

@@ -1,4 +1,9 @@
-"""Finds the stores near a new data directory, which suggest that its path is wrong."""
+"""Keeps a server from creating an empty store because its ``--data-dir`` is slightly off.
+
+A volume that is mounted one level too high or too low, or etcd's ``default.etcd`` beside
+a new ``default.revstore``, would look like a first start. Clients would then see an
+empty store. So before it creates one, a server looks for a store close to the path.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +20,15 @@ from revstore_member.replica.startup.hints import migrate_command
 from revstore_member.replica.startup.manifest import DAMAGED, has_data
 
 CHILDREN_MAX = 1000
+"""Limit on the entries that are examined, so that a huge directory delays no start."""
 DEFAULT_SUFFIXES = (".etcd", ".revstore")
 """Without ``--data-dir``, etcd and revstore append these to the member's name."""
 PARTS = ("snap/db", "manifest.spare", "directory.id", "*.wal")
-"""Files of ``member`` and its subdirectories, which a volume may expose by themselves."""
+"""Files that show a path to be ``member`` or one of its subdirectories."""
 
 
 def check_no_store_nearby(settings: MemberSettings) -> None:
-    """Raise ConfigError if a server that is about to create a store has missed its data.
+    """Raise ConfigError if ``--data-dir`` has no store, but one lies close to it.
 
     Directories side by side are separate stores, unless only their suffixes differ.
     """
@@ -46,12 +52,12 @@ def check_no_store_nearby(settings: MemberSettings) -> None:
 
 
 def nested_stores(path: Path) -> list[Path]:
-    """Return the stores around a directory, and directly in it."""
+    """Return the stores that contain a directory, or lie directly in it."""
     return list(filter(_is_store, (*path.parents, *_children(path))))
 
 
 def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
-    """Yield the directories that ``path`` may stand for, and where it lies from each."""
+    """Yield each directory that may have been meant, after the position of ``path``."""
     if path.suffix in DEFAULT_SUFFIXES:
         for suffix in (*DEFAULT_SUFFIXES, ""):
             yield "beside", path.with_suffix(suffix)
@@ -90,6 +96,7 @@ def _children(path: Path) -> list[Path]:
 
 
 def _is_store(path: Path) -> bool:
+    """Return whether a directory has a store of revstore or of etcd."""
     with suppress(OSError):
-        return has_data(path) or (path / "member" / "snap" / "db").exists()  # etcd's.
+        return has_data(path) or (path / "member" / "snap" / "db").exists()
     return False

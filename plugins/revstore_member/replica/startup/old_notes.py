@@ -1,7 +1,18 @@
-"""Moves the facts that a directory has in notes of its own into the shared record.
+"""Converts the files in which a data directory used to record forced recoveries.
 
-Directories have had three such notes. The peers get the facts when they next compare
-their records (``revstore_features.integrity.identity.forced_recovery``).
+Each use of ``--force-new-cluster`` is now in ``Recoveries``, a record that the cluster
+replicates. A directory from before that record has these files (*notes*) instead:
+
+    file                  content                                     becomes
+    --------------------  ------------------------------------------  -----------------
+    forcings.json         this member's own forced recoveries         the same
+    outlived.json         former peers' recoveries, during which      ``splits``
+                          this cluster kept its quorum
+    member/archive.json   ``is_forced``: the operator chose this      a recovery with
+                          data over the archive's later writes        ``is_chosen``
+
+The conversion changes only this member's record. The peers get the additions from
+``revstore_features.integrity.identity.record_sync``.
 """
 
 from __future__ import annotations
@@ -19,8 +30,7 @@ from revstore_member.replica.startup.conf_entries import logged_removals
 from revstore_member.state.apply.recoveries import add_forcings
 from revstore_member.state.mvcc.store import Store
 
-RECEIPT = "member/archive.json"
-"""Its field ``is_forced`` says that the operator gave up the archive's later writes."""
+ARCHIVE_RECEIPT = "member/archive.json"
 
 
 def convert_notes(
@@ -28,21 +38,26 @@ def convert_notes(
 ) -> None:
     """Convert and remove the notes, if there are any. Raises: StorageError."""
     noted = repair.read_note(files, layout.FORCINGS, tuple[Forcing, ...]) or ()
-    outlived = repair.read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
-    receipt = repair.read_note(files, RECEIPT, dict[str, Any]) or {}
+    splits = repair.read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
+    receipt = repair.read_note(files, ARCHIVE_RECEIPT, dict[str, Any]) or {}
     was_chosen = receipt.pop("is_forced", False)
-    if not (noted or outlived or was_chosen):
+    if not (noted or splits or was_chosen):
         return
-    # A note outlasts its log if a backup is put back over the directory.
+    # If a backup was copied over the directory, the note is newer than the log. So a
+    # recovery counts only if the log has its removals.
     removed = logged_removals(wal, store)
-    forcings = [replace(f, survivor=member_id) for f in noted if f.removed <= removed]
+    recoveries = [
+        replace(recovery, survivor=member_id)
+        for recovery in noted
+        if recovery.removed <= removed
+    ]
     if was_chosen:
-        forcings.append(Forcing(unix_time, survivor=member_id, is_chosen=True))
-    add_forcings(store, Recoveries(forcings=tuple(forcings), outlived=outlived))
+        recoveries.append(Forcing(unix_time, survivor=member_id, is_chosen=True))
+    add_forcings(store, Recoveries(forcings=tuple(recoveries), splits=splits))
     if not store.backend.capabilities.persistent:
-        return  # The notes stay the only durable copy.
-    store.flush(sync=True)
+        return  # With a backend in memory, the notes stay the only durable copy.
+    store.flush(sync=True)  # A crash must not lose both the notes and the record.
     files.write_note(layout.FORCINGS, None)
     files.write_note(layout.OUTLIVED, None)
     if was_chosen:
-        files.write_note(RECEIPT, msgspec.json.encode(receipt))
+        files.write_note(ARCHIVE_RECEIPT, msgspec.json.encode(receipt))

@@ -16,7 +16,7 @@ from revstore.errors import CorruptionError
 
 NAME = "open"
 TOLERANCE_NS = 100_000_000
-"""Allowed error in the recorded ctime."""
+"""Allowed error in the recorded ctime, which is only a prediction."""
 
 
 def check_not_copied(directory: Path) -> None:
@@ -43,7 +43,8 @@ def set_marker(directory: Path) -> None:
     """Mark a directory as open. Raises: OSError."""
     fd = os.open(directory / NAME, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        # A remote file system has its own clock, so measure the difference.
+        # The marker must contain the ctime that writing it will cause, so predict that.
+        # A remote file system has its own clock, so first measure its offset from ours.
         os.ftruncate(fd, 0)
         os.write(fd, b"\n")
         status = os.fstat(fd)
@@ -55,6 +56,6 @@ def set_marker(directory: Path) -> None:
 
 
 def remove_marker(directory: Path) -> None:
-    """Remove the marker."""
+    """Mark a directory as closed."""
     with suppress(OSError):
         (directory / NAME).unlink(missing_ok=True)

@@ -29,14 +29,14 @@ SAME, ABSENT = GivenFlags("live", HERE), GivenFlags()
 NEW_TOKEN, NEW_URLS = GivenFlags("copy", HERE), GivenFlags("live", ELSEWHERE)
 BOTH_NEW = GivenFlags("copy", ELSEWHERE)
 ITSELF, ORIGINAL = {"responder": Responder.ITSELF}, {"responder": Responder.ORIGINAL}
-LINKED = {"is_linked_elsewhere": True}
+LINKED = {"is_connected_elsewhere": True}
 
 COPY_TABLE = [
     # The flags, further findings, and the action.
     (BOTH_NEW, {"is_called": True, "recorded": KNOWN_COPY}, "ACCEPT"),
     (SAME, ORIGINAL, "WAIT"),
     (ABSENT, ORIGINAL, "WAIT"),
-    (SAME, ORIGINAL | {"has_links": True}, "EXIT"),
+    (SAME, ORIGINAL | {"has_called_peers": True}, "EXIT"),
     (NEW_URLS, ORIGINAL | {"is_alone": True}, "TAKE_OWN_URLS"),
     (SAME, ORIGINAL | {"is_alone": True}, "ACCEPT"),
     (SAME, ITSELF | LINKED, "ACCEPT"),

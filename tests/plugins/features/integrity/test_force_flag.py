@@ -23,7 +23,7 @@ from revstore_member.replica.peers.peer_status import (
 from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.force_record import FlagRecord
+from revstore_member.replica.startup.force_record import FlagRecord, ForceRecord
 from tests.support.clock import ManualClock
 
 CLUSTER, OWN = 7, 1
@@ -31,7 +31,7 @@ URLS = {member: f"http://m{member}:2380" for member in (1, 2, 3)}
 HISTORIES = {
     "new": FlagRecord(is_given=False),
     "leftover": FlagRecord(is_given=True, boot_id="this boot"),
-    "from 0.6.0": None,
+    "unrecorded": None,
     "rebooted": FlagRecord(is_given=True, boot_id="an earlier boot"),
 }
 
@@ -128,19 +128,20 @@ def prepare(path, history):
 
 
 def start(path, peers, **flags):
-    """Return the outcome; "late" is a forcing after the full wait."""
+    """Return the outcome; "late" is a forced recovery after the full wait."""
     usual = {
         "peer_urls": (URLS[OWN],),
         "cluster_token": "live",
         "force_new_cluster": True,
     }
     settings = MemberSettings(data_dir=path, **usual | flags)
-    flag = ForceFlag(settings, UsedFiles(path), "this boot")
+    record = ForceRecord(UsedFiles(path), settings.force_new_cluster, "this boot")
+    flag = ForceFlag(settings, UsedFiles(path), record)
     try:
-        is_forced = asyncio.run(flag.takes_effect(peers))
+        is_forced = settings.force_new_cluster and asyncio.run(flag.takes_effect(peers))
     except ConfigError:
         return "refuse"
-    flag.record.save()
+    record.save()
     if not is_forced:
         return "ignore"
     waited_s = peers.clock.time - peers.started_at
@@ -158,7 +159,7 @@ def test_table(tmp_path, situation, history):
     assert start(tmp_path, Peers(responses), **flags) == expected
 
 
-@pytest.mark.parametrize("history", ["leftover", "from 0.6.0"])
+@pytest.mark.parametrize("history", ["leftover", "unrecorded"])
 @pytest.mark.parametrize(("up_after_s", "outcome"), [(14, "ignore"), (inf, "late")])
 def test_peers_that_restart_too(tmp_path, history, up_after_s, outcome):
     """A leftover flag gives them time to return."""

@@ -1,4 +1,4 @@
-"""The record of forcings: the decision on it, its life, and the notes that it replaces."""
+"""The record of forced recoveries: the decision, its life, and the notes it replaces."""
 
 import json
 import shutil
@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from revstore.interfaces.recoveries import Findings, Forcing, Recoveries, decide
-from revstore_features.integrity.identity.forced_recovery import find_forcing
 from revstore_member.replica.peers.peer_status import PeerStatus
 from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.startup import layout
@@ -32,7 +31,7 @@ BEHIND = {"other_has_more": True}
         (OUT | {"chosen_at": 2}, "STOP"),
         (OUT | {"can_rejoin": True}, "REJOIN"),
         (OUT | {"can_rejoin": True, "has_more": True}, "STOP"),
-        (OUT | {"can_rejoin": True, "kept_majority": True}, "SERVE_APART"),
+        (OUT | {"can_rejoin": True, "kept_majority": True}, "SERVE_SPLIT"),
     ],
 )
 def test_decision(findings, verdict):
@@ -46,7 +45,7 @@ def test_records_merge_in_any_order():
     parts = [
         Recoveries(forcings=(second,)),
         Recoveries(forcings=(first, second)),
-        Recoveries(outlived=frozenset({3.0})),
+        Recoveries(splits=frozenset({3.0})),
     ]
     for a, b, c in permutations(parts):
         merged = a.with_forcings_of(b).with_forcings_of(c).with_forcings_of(a)
@@ -61,8 +60,8 @@ def test_status_of_a_peer_without_the_record():
     peer = PeerStatus(
         1, 1, (), (), frozenset(), standing=msgspec.convert(fields, Standing)
     )
-    assert find_forcing(peer, 2) == Forcing(1.0, frozenset({2}), (1, 1))
-    assert find_forcing(peer, 3) is None
+    assert peer.find_recovery_without(2) == Forcing(1.0, frozenset({2}), (1, 1))
+    assert peer.find_recovery_without(3) is None
 
 
 def forced_with_a_backup(cluster, backup):
@@ -119,7 +118,7 @@ def test_notes_are_converted_once(tmp_path, is_in_log):
             own = [
                 each.unix_time for each in record.forcings if each.survivor == member.id
             ]
-            assert (5.0 in own, record.chosen_at, record.outlived) == (
+            assert (5.0 in own, record.chosen_at, record.splits) == (
                 is_in_log,
                 7,
                 {6.5},

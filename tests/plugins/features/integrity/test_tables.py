@@ -1,0 +1,111 @@
+"""Each decision function agrees with the table in its docstring, for every input.
+
+A table is a list of rows here too, and the first row that matches applies.
+"""
+
+from itertools import product
+
+from msgspec.structs import replace
+
+from revstore.interfaces.recoveries import Findings, Forcing, decide
+from revstore_features.integrity.agreement.check import needs_marker
+from revstore_features.integrity.identity.copy_decision import (
+    CopyAction,
+    CopyFindings,
+    GivenFlags,
+    RecordedFlags,
+    Responder,
+    decide_copy,
+)
+from revstore_features.integrity.identity.force_decision import (
+    ForceFindings,
+    PeerState,
+    decide_force,
+)
+from revstore_features.integrity.identity.forced_recovery import classify_peer
+from revstore_member.replica.peers.peer_status import KnownMember, PeerStatus
+from revstore_member.replica.peers.standing import Standing
+from revstore_member.replica.startup.force_record import FlagAge
+from tests.support.tables import first_match, switches
+
+HERE = frozenset({"http://a:2380"})
+ELSEWHERE = frozenset({"http://x:2380"})
+
+
+def test_meeting_another_branch():
+    """``decide``, for all findings."""
+    for flags, *times in product(switches(5), (0, 1), (0, 1)):
+        found = Findings(*flags, *times)
+        assert decide(found).name == first_match(
+            (found.is_forced_out and found.kept_majority, "SERVE_SPLIT"),
+            (found.is_forced_out and found.can_rejoin and not found.has_more, "REJOIN"),
+            (found.is_forced_out, "STOP"),
+            (found.chosen_at > found.other_chosen_at, "SERVE"),
+            (found.other_has_more, "STOP"),
+            (True, "SERVE"),
+        ), found
+
+
+def test_force_flag():
+    """``decide_force``, for all findings."""
+    for age, peers, flags in product(FlagAge, PeerState, switches(2)):
+        found = ForceFindings(age, peers, *flags)
+        assert decide_force(found).name == first_match(
+            (found.is_copy, "FORCE"),
+            (age is FlagAge.NEW and peers is PeerState.WORKING, "REFUSE"),
+            (age is FlagAge.NEW, "FORCE"),
+            (peers is not PeerState.LOST, "IGNORE"),
+            (age is FlagAge.REBOOTED, "IGNORE"),
+            (not found.has_waited, "WAIT"),
+            (True, "FORCE"),
+        ), found
+
+
+def test_copies():
+    """``decide_copy``, for all findings of a member that was given its flags."""
+    places = (HERE, ELSEWHERE)
+    cases = product(("live", "new"), places, places, Responder, switches(6))
+    for token, urls, listed, responder, (was_copy, *flags) in cases:
+        recorded = RecordedFlags("live", HERE, was_copy)
+        found = CopyFindings(
+            GivenFlags(token, urls), recorded, listed, responder, *flags
+        )
+        has_twin = was_copy or found.is_connected_elsewhere
+        is_clone = token == "new" and has_twin and not found.is_alone
+        is_copy = first_match(
+            (found.is_called, False),
+            (found.is_alone and urls == listed, False),
+            (responder is Responder.ITSELF and not is_clone, False),
+            (responder is not Responder.NONE or was_copy, True),
+            (found.is_forced and urls != listed, True),
+            (token == "new" and urls not in (HERE, listed), True),
+            (True, False),
+        )
+        runs = decide_copy(found).action in (CopyAction.ACCEPT, CopyAction.PRESUME)
+        assert runs != is_copy, found
+
+
+def test_kinds_of_peer():
+    """``classify_peer``, for member 1."""
+    for has_removed, lists_us, was_connected in switches(3):
+        recoveries = (Forcing(1.0, frozenset({1 if has_removed else 3})),)
+        identity = Standing(9, False, frozenset(), 2.0, recoveries, 0.0, frozenset())
+        members = (KnownMember(1 if lists_us else 2, (), True),)
+        peer = replace(PeerStatus(2, 7, members, (), frozenset()), standing=identity)
+        assert classify_peer(peer, 1, was_connected=was_connected).name == first_match(
+            (has_removed, "SURVIVOR"),
+            (lists_us, "MEMBER"),
+            (was_connected, "SUSPECT"),
+            (True, "FORMER_MEMBER"),
+        )
+
+
+def test_markers():
+    """Only an incomplete round proposes a marker, if none exists and there is a leader."""
+    names = ("is_complete", "is_at_marker", "has_newer_marker", "has_leader")
+    proposing = [
+        flags
+        for flags in switches(4)
+        if needs_marker(**dict(zip(names, flags, strict=True)))
+    ]
+    assert proposing == [(False, False, False, True)]
