@@ -14,6 +14,11 @@ from revstore_member.replica.damage.rebuild import (
     RebuildService,
 )
 from revstore_member.replica.damage.repair import Damage, Repair
+from revstore_member.replica.damage.repair_decision import (
+    Ids,
+    find_rebuild_source,
+    find_sources,
+)
 from revstore_member.replica.damage.scrubber import Scrubber
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.shell_interface import GuardedShell
@@ -39,9 +44,9 @@ def rebuild_without_fence() -> Sequence[Patch]:
     original = RebuildService._serve
 
     def serve(self: RebuildService, sender: int, body: bytes, done: OnResponse) -> None:
-        if self._replica.is_leader:
-            self._replica.consensus.report_new_log(sender)
-            done(self._replica.term.to_bytes(8, "big"))
+        if self._view.is_leader:
+            self._consensus.report_new_log(sender)
+            done(self._view.term.to_bytes(8, "big"))
         original(self, sender, body, done)
 
     return [(RebuildService, "_serve", serve)]
@@ -90,9 +95,10 @@ def intact_log_given_up() -> Sequence[Patch]:
 
     async def from_peers(
         self: Repair, damage: Damage, copy: BackendCopy | None
-    ) -> tuple[int, int] | None:
-        sources = self._sources(await self._host.ask(self._peer_urls()), copy)
-        has_quorum = any(status.has_quorum_without(id) for status, id in sources)
+    ) -> Ids | None:
+        responses = await self._host.ask(self._peer_urls())
+        sources = find_sources(responses, self._settings.peer_urls, self._own_ids(copy))
+        has_quorum = find_rebuild_source(sources) is not None
         return await original(self, damage, None if has_quorum else copy)
 
     return [(Repair, "_repair_from_peers", from_peers)]

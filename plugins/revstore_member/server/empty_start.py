@@ -1,4 +1,17 @@
-"""Keeps a server from creating an empty store while its archive has the data."""
+"""Keeps a server from creating an empty store while its archive has the data.
+
+The *archive* is a continuous backup. If it has this deployment's data and the server has
+none, a disk was probably lost, and serving an empty store would hide that. The exception
+is a store that still exists elsewhere, at running peers or in PostgreSQL.
+``check_new_store`` asks in this order:
+
+    exists elsewhere?   the archive               exists by now?   the server
+    ------------------  ------------------------  ---------------  ----------
+    yes                                                            starts
+    no                  has no data                                starts
+    no                  has data, or unreadable   yes              starts
+    no                  has data, or unreadable   no               exits
+"""
 
 from __future__ import annotations
 
@@ -13,6 +26,7 @@ from revstore_member.replica.peers.peering import PeerSettings
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.server.join import is_expected_by_peer
 
+# The advice in the error, for each kind of deployment.
 RESTORE_MEMBERS = (
     "add --restore-if-empty (with Helm, archive.restore=true), or run 'revstore restore'"
     "; but if other members still have data, join them instead"
@@ -27,7 +41,10 @@ RESTORE_EXTERNAL_LOG = "run 'revstore restore' once, with this member's flags"
 async def check_new_member(
     settings: MemberSettings, peers: PeerSettings | None
 ) -> None:
-    """Check a member that does not join a cluster. Raises: see ``check_no_history``."""
+    """Check a member that no running cluster has admitted, if it has no data.
+
+    Raises: see ``check_new_store``.
+    """
 
     async def has_running_cluster() -> bool:
         return peers is not None and await is_expected_by_peer(settings, peers)
@@ -43,11 +60,19 @@ async def check_new_store(
     exists: Callable[[], Awaitable[bool]],
     how_to_restore: str,
 ) -> None:
-    """Like ``check_no_history``, unless the store ``exists`` outside this member."""
+    """Return if an empty member may start; see the table above.
+
+    ``exists`` returns whether the store exists outside this member.
+
+    Raises:
+        ConfigError: the archive has data.
+        StorageError: the archive cannot be read.
+    """
     if await exists():
         return
     check = partial(check_no_history, settings, how_to_restore)
     try:
+        # On a thread, because reading the archive may wait for the network.
         await asyncio.wrap_future(run_detached(check, "restore"))
     except RevstoreError:
         # Members that start together may have created the store, and archived it.

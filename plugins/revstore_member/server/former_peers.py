@@ -1,6 +1,9 @@
 """Finds out whether a member without data still belongs to a running cluster.
 
-Its flags need not name the members that were added later, but those keep calling it.
+``--restore-if-empty`` must not restore such a member from a backup, because that would
+create a second cluster. Its ``--initial-cluster`` may not name the members that were
+added later, so it cannot ask them. But they keep trying to connect to it, so it listens
+on its peer port for a moment.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ MARGIN_S = 0.5
 
 
 def find_former_peer(loaded: LoadedConfig) -> int | None:
-    """Listen briefly, and return the ID of a member that calls this one, if there is one.
+    """Listen briefly, and return the ID of a member that connects, if one does.
 
     Raises:
         ConfigError: an address or a certificate cannot be used.
@@ -41,6 +44,7 @@ def find_former_peer(loaded: LoadedConfig) -> int | None:
 
 async def _wait_for_caller(member_id: int, peers: PeerSettings) -> int | None:
     random = SystemRandom()
+    # We do not know the cluster's ID, so every caller is reported as another cluster's.
     options = PeerOptions(
         NO_CLUSTER, member_id, tuple(peers.urls), random, tls=peers.tls
     )
@@ -55,6 +59,8 @@ async def _wait_for_caller(member_id: int, peers: PeerSettings) -> int | None:
 
 
 class _FirstCaller(PeerHandler):
+    """Records the first member that tries to connect."""
+
     def __init__(self) -> None:
         self.caller: asyncio.Future[int] = asyncio.Future()
 

@@ -39,7 +39,7 @@ from revstore_member.replica.startup.bootstrap import RejoinInfo
 from revstore_member.replica.storage import snapshots
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from revstore_member.replica.storage.snapshots import OutgoingSnapshot
-from revstore_member.server import repair as server_repair
+from revstore_member.server import repair_host
 from revstore_member.server.repair import Repairs
 from revstore_member.state.snapshot.writer import describe
 from tests.support.faults.damage import digest, flip_pattern
@@ -202,7 +202,7 @@ def test_nothing_changes(
         )
     elif fault == "corrupt peer":
         raise_alarm(cluster["b"])
-        monkeypatch.setattr(server_repair, "OFFER_TIMEOUT_S", 0.1)
+        monkeypatch.setattr(repair_host, "OFFER_TIMEOUT_S", 0.1)
     before = digest(member.path / "member")
     assert "Its files are unchanged" in repair_from(cluster["b"], settings)
     assert digest(member.path / "member") == before
@@ -343,7 +343,7 @@ def test_damaged_snapshot_stays_until_a_peer_offers_one(
     """It may be the only copy of the data. Its space counts as free for the next one."""
     member, inbox = cluster["c"], cluster["c"].path / "member" / "snapshot.in"
     raise_alarm(cluster["b"])
-    monkeypatch.setattr(server_repair, "OFFER_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(repair_host, "OFFER_TIMEOUT_S", 0.1)
     settings = close(member)
     assert repair_from(cluster["a"], settings) == "copied"
     inbox.write_bytes(damaged := inbox.read_bytes() + bytes(1 << 20))
@@ -365,7 +365,9 @@ def test_limit_holds_across_restarts(
     member, outcomes = cluster["c"], []
     settings = close(member)
     for now in (1e9, 0, 1, 2, 599, 601, 602, 603, 604):
-        monkeypatch.setattr(Repairs, "unix_time", lambda self, now=now: now)
+        monkeypatch.setattr(
+            repair_host.ServerHost, "unix_time", lambda self, now=now: now
+        )
         destroy_backend(member)
         outcomes.append("replace its disk" in repair_from(cluster["a"], settings))
         if not outcomes[-1]:

@@ -1,6 +1,9 @@
-"""Finds damage in a member's data, and repairs it; see docs/design/repair.md.
+"""Finds damage in a member's data, and repairs it with a peer's (docs/design/repair.md).
 
-``scrubber`` finds it. ``repair`` decides what to do, from the peers' ``peer_status`` and
-its own ``repair_files``. ``backend_copy`` then replaces the backend, or ``rebuild`` the
-log as well.
+``scrubber``         verifies all stored data in the background
+``repair``           runs a repair while the member is closed
+``repair_decision``  decides whether a repair is allowed, and from which peer
+``repair_files``     moves the damaged files out of the way
+``backend_copy``     replaces only the backend, if the log is intact
+``rebuild``          refills a member that has lost its log, before it votes again
 """

@@ -1,18 +1,22 @@
-"""Keeps a member that has lost its log from voting, and refills a replaced log.
+"""Lets a member that has lost its log be refilled, and vote again only when it is safe.
 
-Every log gets an ID when it is created. A member publishes the ID along with its name,
-and includes it in votes and vote requests (``ConsensusStart.log_id``). Any other log
-lacks entries that the member acknowledged, so its votes are ignored.
+With its log, a member loses its term, its vote and the entries that it acknowledged.
+Others may still rely on those promises, so etcd requires a new member ID. Here the member
+keeps its ID, and starts with an empty *replacement log* (a *rebuild*).
 
-A log that replaces a damaged one is exempt, because a lagging peer may not know its ID.
-Its member asks the leader to commit the *fence*, an entry that publishes the ID, and
-follows these rules (docs/design/repair.md). A restart needs no extra state.
+Every log has a *log ID*. A member *publishes* it through a log entry, along with its
+name, and sends it with its votes. Peers ignore the votes of any other log. A replacement
+log is exempt, because a lagging peer may not know its ID. Instead, its member asks the
+leader to commit the *fence*, an entry that publishes the new ID, and follows these rules:
 
 1. Until the fence is committed, the member acknowledges nothing. The fence is therefore
    on a quorum of other members, which voids every promise that this one has forgotten.
 2. From then on, it only follows leaders from the term of the fence or a later one.
 3. It neither votes nor campaigns until it has applied the fence, and with it every
    entry that it acknowledged before.
+
+A restart needs no extra state: the ID shows that a log is a replacement, and the member
+list shows whether it has been published. docs/design/repair.md has the full argument.
 """
 
 from __future__ import annotations
@@ -44,8 +48,11 @@ from revstore_member.state.requests import OnResponse, Tag
 LOG = logs.get(__name__)
 
 FENCE = "Fence"
-"""The peer call. The request is the new log's ID. The response is the leader's term,
-then an index at or after the fence."""
+"""The peer call that asks the leader for the fence.
+
+The request is the new log's ID. The response is the leader's term, then an index at or
+after the fence.
+"""
 COPY = "Copy"
 """The peer call that makes any member send a snapshot; see ``backend_copy``."""
 REPLICATION_TYPES = frozenset(
@@ -62,14 +69,15 @@ VOTE_TYPES = frozenset(
 READ_BYTES = 4 << 20
 WARN_TIMEOUTS = 30
 """Election timeouts without a fence between warnings."""
-_NUMBER = Struct(">Q")
+UINT64 = Struct(">Q")
 Publication = membership_pb2.ClusterMemberAttrSetRequest
+"""The request with which a member publishes its name, client URLs and log ID."""
 
 
 def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     """Return False if a member is known to have had another log."""
     if is_replacement(log_id):
-        return True
+        return True  # Its member abstains by itself, until it may vote.
     member = cluster.member(member_id)
     # Members whose log predates log IDs publish 0.
     return member is None or member.member_attributes.log_id in (0, log_id)
@@ -77,6 +85,7 @@ def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> boo
 
 def has_lost_log(cluster: ClusterState, message: Message) -> bool:
     """Return whether a vote or vote request must be ignored."""
+    # In these messages, the field ``vote`` carries the sender's log ID.
     if matches_published(cluster, message.sender, message.vote):
         return False
     LOG.warn("ignored vote from member that lost its log", member=f"{message.sender:x}")
@@ -93,7 +102,7 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     """Return whether the log replaces a damaged one and has not caught up yet."""
     if not is_replacement(log_id):
         return False
-    if (member := _find_peer(cluster, member_id)) is not None:
+    if (member := find_peer(cluster, member_id)) is not None:
         return member.member_attributes.log_id != log_id
     # A removed member may still be needed as a voter. Its removal follows the entry
     # that published the ID, because only peers are sent entries or snapshots.
@@ -124,7 +133,7 @@ def publishes(entry: Entry, log_id: int) -> bool:
 
 
 class Rebuild:
-    """The side of the member that is being rebuilt."""
+    """Enforces the rules on the member that is being rebuilt."""
 
     def __init__(
         self,
@@ -164,10 +173,13 @@ class Rebuild:
         self.active = is_rebuilding(cluster, member_id, log_id)
         """True until the member may vote again."""
         self._end_index = 0
+        """The applied index at which the rebuild ended."""
         self._fence_term: int | None = None
         self._fence_index: int | None = None if self.active else 0
-        self._calling = self._publishing = False
-        self._warn_at = self._clock.now() + self._patience_s()
+        """Both are None until the leader has confirmed that the fence is committed."""
+        self._is_calling = False
+        self._is_publishing = False
+        self._warn_at = self._clock.now() + self._warn_interval_s()
 
     @property
     def is_durable(self) -> bool:
@@ -175,10 +187,22 @@ class Rebuild:
         return not self.active and self._store.durable_index >= self._end_index
 
     def admits(self, message: Message) -> bool:
-        """Return whether consensus may see a message while the rebuild is active."""
+        """Return whether consensus may see a message while the rebuild is active.
+
+        The first row that matches applies:
+
+            message                                     action
+            ------------------------------------------  ---------------------------
+            no append, heartbeat or snapshot            drop (rule 3)
+            any, before the fence is confirmed          drop, and ask (rule 1)
+            a heartbeat that commits beyond our log     drop, and ask again
+            from a term before the fence's              drop (rule 2)
+            otherwise                                   pass on
+        """
         if message.type not in REPLICATION_TYPES:
             return False  # Rule 3.
-        # The leader may still count an acknowledgement of the damaged log.
+        # The leader may still count an acknowledgement from the lost log. Asking for the
+        # fence again makes it forget that.
         is_too_far = (
             message.type is MessageType.HEARTBEAT
             and message.commit > self._consensus.status().last_index
@@ -196,15 +220,18 @@ class Rebuild:
             if self.active:
                 self.active = False
                 self._end_index = self._progress.applied
-                # An idle store has no other change that the sync could go with.
+                # Make the end durable. This write gives even an idle store something to
+                # sync.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)
         elif self._fence_index is not None:
+            # If the fence is applied and our ID is still not the published one, a later
+            # entry has replaced it.
             if self._progress.applied >= self._fence_index:
                 self._publish_again()
         elif self._clock.now() >= self._warn_at:
-            self._warn_at = self._clock.now() + self._patience_s()
+            self._warn_at = self._clock.now() + self._warn_interval_s()
             LOG.warn(
                 "the repair is waiting for a leader that has a quorum without this "
                 "member; start the other members, or if a majority has lost its data, "
@@ -213,41 +240,41 @@ class Rebuild:
 
     def clear_alarm(self) -> None:
         """Clear this member's CORRUPT alarm, after its backend has been replaced."""
-        if disarm := _disarming(self._alarms, self._member_id):
+        if disarm := make_disarm_request(self._alarms, self._member_id):
             self._proposer.propose_internal(Tag.ALARM, disarm, lambda result: None)
 
-    def _patience_s(self) -> float:
+    def _warn_interval_s(self) -> float:
         return WARN_TIMEOUTS * self._settings.election_timeout_s
 
     def _publish_again(self) -> None:
         """Undo a proposal from before the damage, which has published the old ID."""
         member = self._cluster.member(self._member_id)
-        if self._publishing or member is None or not self._view.leader:
+        if self._is_publishing or member is None or not self._view.leader:
             return
 
         def on_applied(result: ApplyResult | ApiError) -> None:
-            self._publishing = False
+            self._is_publishing = False
             self._flusher.sync_soon()
 
-        self._publishing = True
-        request = _publication(member, self._log_id)
+        self._is_publishing = True
+        request = make_publication(member, self._log_id)
         tag = Tag.CLUSTER_MEMBER_ATTR_SET
         self._proposer.propose_internal(tag, request, on_applied)
 
     def _request_fence(self, leader: int) -> None:
         links = self._connectivity.links
         # The peer protocol of etcd has no such call.
-        if self._calling or (links is not None and links.speaks_etcd):
+        if self._is_calling or (links is not None and links.speaks_etcd):
             return
-        self._calling = True
-        body = _NUMBER.pack(self._log_id)
+        self._is_calling = True
+        body = UINT64.pack(self._log_id)
         timeout_s = self._settings.election_timeout_s
         self._calls.call(leader, FENCE, body, 2 * timeout_s, self._on_response)
 
     def _on_response(self, response: bytes | ApiError) -> None:
-        if isinstance(response, bytes) and len(response) >= _NUMBER.size:
-            (term,) = _NUMBER.unpack_from(response)
-            self._fence_index = int.from_bytes(response[_NUMBER.size :])
+        if isinstance(response, bytes) and len(response) >= UINT64.size:
+            (term,) = UINT64.unpack_from(response)
+            self._fence_index = int.from_bytes(response[UINT64.size :])
             self._fence_term = max(term, self._fence_term or 0)
         elif response != NOT_SENT:  # At first, the leader's address is unknown.
             LOG.warn("the leader has not accepted the new log", reason=f"{response!r}")
@@ -257,11 +284,11 @@ class Rebuild:
         self._end_call()
 
     def _end_call(self) -> None:
-        self._calling = False
+        self._is_calling = False
 
 
 class RebuildService:
-    """The peers' side. A leader commits the fence, then sends the member everything again."""
+    """Serves the calls ``FENCE`` and ``COPY``."""
 
     def __init__(
         self,
@@ -291,27 +318,34 @@ class RebuildService:
             calls.serve(COPY, self._serve_copy)
 
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        if _find_peer(self._cluster, sender) is None:
+        """Send a snapshot of this member's backend, even as a follower."""
+        links = self._connectivity.links
+        if find_peer(self._cluster, sender) is None:
             respond(errors.MEMBER_NOT_FOUND)
         elif self._lifecycle.installing:
             respond(errors.INSTALLING)
-        elif self._divergence() or _disarming(self._alarms, self._member_id):
+        elif self._divergence() or make_disarm_request(self._alarms, self._member_id):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
-        elif self._connectivity.links is None or not self._connectivity.is_reachable(
-            sender
-        ):
+        elif links is None or not self._connectivity.is_reachable(sender):
             respond(NOT_SENT)
         else:
+            # The links replace this message with a transfer of the snapshot.
             request = Message(
                 MessageType.SNAP, sender, self._member_id, self._view.term
             )
-            self._connectivity.links.send([request])
+            links.send([request])
             respond(b"")
 
     def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        """Take the next step; each applied proposal leads back here."""
-        log_id = _NUMBER.unpack(body)[0] if len(body) == _NUMBER.size else 0
+        """Take the next step for a fence. Each applied proposal leads back here."""
+        log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
+        if not is_replacement(log_id):
+            respond(errors.bad_request("not the ID of a replacement log"))
+            return
         member = self._cluster.member(sender)
+        if member is None:
+            respond(errors.MEMBER_NOT_FOUND)
+            return
 
         def on_applied(result: ApplyResult | ApiError) -> None:
             if isinstance(result, ApiError):
@@ -319,37 +353,39 @@ class RebuildService:
             else:
                 self._serve(sender, body, respond)
 
-        if not is_replacement(log_id):
-            respond(errors.bad_request("not the ID of a replacement log"))
-        elif member is None or not self._view.is_leader:
-            respond(errors.NOT_LEADER if member else errors.MEMBER_NOT_FOUND)
+        disarm = make_disarm_request(self._alarms, sender)
+        if not self._view.is_leader:
+            respond(errors.NOT_LEADER)
         elif member.member_attributes.log_id != log_id:
             LOG.warn("a member is rebuilding its data", member=f"{sender:x}")
-            tag, fence = Tag.CLUSTER_MEMBER_ATTR_SET, _publication(member, log_id)
+            fence = make_publication(member, log_id)
+            tag = Tag.CLUSTER_MEMBER_ATTR_SET
             self._proposer.propose_as_leader(tag, fence, on_applied)
-        elif disarm := _disarming(self._alarms, sender):
+        elif disarm is not None:
             # The data that the alarm is about is no longer in use.
             self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
         else:
+            # Forget what the lost log has acknowledged, and so send everything again.
             self._consensus.report_new_log(sender)
-            respond(_NUMBER.pack(self._view.term) + _NUMBER.pack(self._view.commit))
+            respond(UINT64.pack(self._view.term) + UINT64.pack(self._view.commit))
 
 
-def _find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
+def find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
     """Return a member, or a removed voter that joint consensus still needs."""
     if (member := cluster.member(member_id)) is not None:
         return member
     return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
 
 
-def _disarming(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
+def make_disarm_request(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
     """Return the request that clears a member's CORRUPT alarm, if it has one."""
     if all(row.memberID != member for row in alarms.members(rpc_pb2.CORRUPT)):
         return None
     return rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="CORRUPT")
 
 
-def _publication(member: membership_pb2.Member, log_id: int) -> Publication:
+def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
+    """Return the request that changes a member's log ID, and nothing else."""
     request = Publication(
         member_ID=member.ID,
         member_attributes=member.member_attributes,

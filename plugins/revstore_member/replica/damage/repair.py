@@ -1,17 +1,29 @@
-"""Decides a damaged member's repair, without I/O; see docs/design/repair.md.
+"""Repairs a damaged member with a peer's data, while the member is closed.
 
-The server and the simulator supply ``Files`` and ``Host``. The rules:
+Unlike in etcd, the member keeps its ID and needs no operator. Its damaged files are *set
+aside*, that is, moved to the subdirectory ``damaged``. There are two kinds of repair, and
+``_prepare_backend_copy`` uses the first row that matches:
 
-1. A restriction on the member's vote is noted outside its backend, and ends only with
-   the log that it is about. ``rebuild`` restricts the log that replaces it.
-2. An intact log is never given up: only the backend is replaced, with a peer's.
-3. Nothing moves unless there is room for a second copy. No third one is needed.
-4. Repairs are counted on disk, so their limit holds across restarts.
+       finding                                                    repair
+    -  ---------------------------------------------------------  ------------
+    1  the log is *outdated*: it has lost acknowledged entries    rebuild
+    2  the log is damaged or missing                              rebuild
+    3  the backend shows that the log is outdated                 rebuild
+    4  otherwise                                                  backend copy
+
+A *backend copy* installs any peer's snapshot, and keeps the log (``backend_copy``). The
+log has the member's votes and acknowledgements, so this costs the cluster no vote. A
+*rebuild* starts the member with an empty log, which a leader refills (``rebuild``). That
+needs a quorum of the other members, so an intact log is never given up.
+
+No file moves unless there is room for the new data beside the old. Repairs are counted
+on disk, so their limit holds across restarts. All I/O goes through ``Files`` and
+``Host``, so the simulator runs this code too. See docs/design/repair.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
@@ -30,6 +42,14 @@ from revstore.errors import (
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
+from revstore_member.replica.damage.repair_decision import (
+    Ids,
+    Source,
+    explain_no_source,
+    find_rebuild_source,
+    find_refusal,
+    find_sources,
+)
 from revstore_member.replica.peers.peer_status import (
     KnownMember,
     PeerStatus,
@@ -57,34 +77,42 @@ if TYPE_CHECKING:
 
 LOG = logs.get(__name__)
 
-WAIT_TIMEOUTS, WAIT_MIN_S = 15, 10.0
-"""How long to wait for peers: this many election timeouts, but at least this time."""
+WAIT_TIMEOUTS = 15
+WAIT_MIN_S = 10.0
+"""The wait for peers: this many election timeouts, but at least this time."""
 SETTLE_TIMEOUTS = 1.2
-"""A leader counts a stopped member as active for an election timeout."""
-REPAIRS_MAX, REPAIRS_PERIOD_S = 3, 600.0
-GROWTH = 1.5
-"""An engine needs more space while it is being filled than afterwards."""
+"""The pause before a rebuild. A leader counts a stopped member as active for an election
+timeout, so it could otherwise report a quorum that it has just lost."""
+REPAIRS_PERIOD_S = 600.0
+"""A repair counts as recent for this long."""
 READ_BYTES = 4 << 20
+GROWTH = 1.5
+"""An engine needs this much more space while it is being filled than afterwards."""
 
 Damage = CorruptionError | OutdatedError
 T = TypeVar("T")
 
 
 class Contacts(msgspec.Struct, frozen=True):
-    """A member's identity, and the addresses of its cluster."""
+    """The note ``cluster.json``: a member's IDs, and the URLs of its peers.
+
+    It stands in for the member list, which is unreadable in a damaged or closed member.
+    """
 
     member_id: int
     cluster_id: int
     peer_urls: tuple[str, ...]
     peers: dict[int, tuple[str, ...]] = {}
-    """The same URLs by member ID; older releases did not save them."""
+    """The same URLs by member ID. The note's first format lacks this field."""
 
 
 class History(msgspec.Struct, frozen=True):
-    """The Unix times of the recent repairs, and the size of the last one's copy."""
+    """The note ``repairs.json``."""
 
     times: tuple[float, ...] = ()
+    """The Unix times of the recent repairs."""
     copy_bytes: int = 0
+    """The expected size of the data that the last repair fetches."""
 
 
 class Sizes(NamedTuple):
@@ -94,19 +122,38 @@ class Sizes(NamedTuple):
     backend: int = 0
     log: int = 0
     damaged: int = 0
+    """The files that the last repair has set aside."""
 
 
 class Files(Protocol):
     """A member's data directory. Changes are durable, or raise StorageError."""
 
-    def read_note(self, name: str) -> bytes | None: ...
-    def write_note(self, name: str, content: bytes | None) -> None: ...
-    def sizes(self) -> Sizes: ...
-    def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int: ...
-    def is_empty(self) -> bool: ...
-    def is_set_aside(self) -> bool: ...
-    def set_aside(self, *, keep_log: bool) -> None: ...
-    def drop_damaged(self) -> None: ...
+    def read_note(self, name: str) -> bytes | None:
+        """Return a note's content: None if it is missing, empty if it is unreadable."""
+
+    def write_note(self, name: str, content: bytes | None) -> None:
+        """Replace a note, or remove it with None."""
+
+    def sizes(self) -> Sizes:
+        """Return the space that each part takes now."""
+
+    def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
+        """Return the free space that is lacking for the parts to grow by ``needs``.
+
+        Without ``keep_damaged``, the space of ``damaged`` counts as free.
+        """
+
+    def is_empty(self) -> bool:
+        """Return whether the directory has no member."""
+
+    def is_set_aside(self) -> bool:
+        """Return whether a repair has begun to move the log, and it has no successor."""
+
+    def set_aside(self, *, keep_log: bool) -> None:
+        """Move the backend, and optionally the log, to the subdirectory ``damaged``."""
+
+    def drop_damaged(self) -> None:
+        """Delete the subdirectory ``damaged``."""
 
 
 class Host(Protocol):
@@ -115,13 +162,18 @@ class Host(Protocol):
     @property
     def clock(self) -> Clock: ...
     @property
-    def inbox(self) -> Inbox: ...
+    def inbox(self) -> Inbox:
+        """The place for a received snapshot, from which the next start installs it."""
+
     def unix_time(self) -> float: ...
     def open_log(self) -> AbstractContextManager[Wal]: ...
     def open_backend(self) -> Backend: ...
     async def sleep(self, time_s: float) -> None: ...
-    async def ask(self, urls: Collection[str]) -> list[PeerStatus]: ...
-    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None: ...
+    async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
+        """Return the status of each peer that responds in time."""
+
+    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
+        """Request a snapshot from a peer, and pass it to ``copy``."""
 
 
 def peer_wait_s(settings: MemberSettings) -> float:
@@ -130,15 +182,14 @@ def peer_wait_s(settings: MemberSettings) -> float:
 
 
 def encode_contacts(replica: Replica) -> bytes:
-    """Return the note with the peers' URLs, for when the member list is unreadable."""
-    return _encode_contacts(
-        replica.member_id, replica.cluster_id, known_members(replica)
-    )
+    """Return the ``Contacts`` note of a running member."""
+    return encode_peers(replica.member_id, replica.cluster_id, known_members(replica))
 
 
-def _encode_contacts(
+def encode_peers(
     member_id: int, cluster_id: int, members: Iterable[KnownMember]
 ) -> bytes:
+    """Return the ``Contacts`` note for a member list."""
     peers = {
         member.id: member.peer_urls for member in members if member.id != member_id
     }
@@ -147,9 +198,10 @@ def _encode_contacts(
 
 
 def connect_to_contacts(files: Files, replica: Replica, handler: PeerHandler) -> None:
-    """Link a member that starts empty to its peers, which reject it once it is removed.
+    """Connect a member that is being rebuilt to the peers in its ``Contacts``.
 
-    No leader contacts a removed member, so it could not find that out otherwise.
+    It has no member list yet. If it is removed meanwhile, no leader contacts it, so it
+    can find that out only by connecting and being rejected.
     """
     if replica.rebuild.active and (contacts := read_note(files, CONTACTS, Contacts)):
         for member_id, urls in contacts.peers.items():
@@ -173,13 +225,14 @@ def try_note(files: Files, name: str, content: bytes | None) -> None:
 
 
 def note_damage(files: Files, damage: Damage, *, was_serving: bool) -> None:
-    """Record what the next start could not find out by itself (rule 1)."""
+    """Record the damage that the next start could not find by itself."""
     text = f"{damage}".encode(errors="replace")
     if isinstance(damage, DivergedError):
         try_note(files, DIVERGED, text)
     elif isinstance(damage, OutdatedError):
         try_note(files, OUTDATED, b"")  # An empty file fits on a full disk.
-    if was_serving:  # A start reads only a few rows.
+    if was_serving:
+        # A start normally reads only a few rows. This makes it verify all of them.
         try_note(files, SUSPECT, text)
 
 
@@ -188,38 +241,45 @@ def find_restriction(files: Files, data_dir: Path) -> Damage | None:
     if (note := files.read_note(DIVERGED)) is not None:
         reason = note.decode(errors="replace").strip()
         return DivergedError(f"{data_dir / DIVERGED} records that {reason}")
-    if _is_implied_outdated(files) or files.read_note(OUTDATED) is not None:
+    if _has_old_outdated_mark(files) or files.read_note(OUTDATED) is not None:
         return OutdatedError(f"data directory {data_dir} is outdated")
     return None
 
 
 def lift_restrictions(files: Files) -> None:
-    """Record that the log is new, or is the cluster's after ``--force-new-cluster``."""
+    """Remove the restrictions, for a new log or after ``--force-new-cluster``."""
     for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
-    if _is_implied_outdated(files):
+    if _has_old_outdated_mark(files):
         try_note(files, SUSPECT, b"")
 
 
-def _is_implied_outdated(files: Files) -> bool:
-    # Releases without the note wrote the error's text to the other one.
+def _has_old_outdated_mark(files: Files) -> bool:
+    """Read the earlier format of ``outdated``: the error's text in ``suspect``."""
     return f"{OutdatedError('')}".encode() in (files.read_note(SUSPECT) or b"")
 
 
 def make_room(files: Files, is_received: bool) -> None:
-    """Delete the damaged copy if a snapshot, or then its rows, would not fit (rule 3)."""
+    """Delete the files that a repair has set aside, if the new data needs their space.
+
+    This is called before a snapshot is received, and again before it is installed. So a
+    repair needs room for only two of the three: old files, snapshot and new backend.
+    """
     if not (sizes := files.sizes()).damaged:
         return
     history = read_note(files, HISTORY, History) or History()
-    copy = max(history.copy_bytes or sizes.damaged, sizes.backend)
-    needs = Sizes(backend=int(GROWTH * copy) - sizes.backend)
-    if files.missing_bytes(needs if is_received else Sizes(copy), keep_damaged=True):
+    data_bytes = max(history.copy_bytes or sizes.damaged, sizes.backend)
+    if is_received:
+        needs = Sizes(backend=int(GROWTH * data_bytes) - sizes.backend)
+    else:
+        needs = Sizes(snapshot=data_bytes)
+    if files.missing_bytes(needs, keep_damaged=True):
         LOG.warn("deleting the damaged files, to make room for a snapshot")
         files.drop_damaged()
 
 
 class Repair:
-    """The decisions about a member that is not open."""
+    """Makes the repairs of one process."""
 
     def __init__(
         self,
@@ -228,28 +288,33 @@ class Repair:
         host: Host,
         period_s: float = REPAIRS_PERIOD_S,
     ) -> None:
-        self._settings, self._files, self._host = settings, files, host
+        self._settings = settings
+        self._files = files
+        self._host = host
         self._period_s = period_s
         self.count = 0
         """The repairs that this process has made."""
 
     def before_start(self) -> Damage | None:
         """Return the damage that is known without opening. Raises: StorageError."""
-        files, data_dir = self._files, self._settings.data_dir
+        files = self._files
+        data_dir = self._settings.data_dir
         if files.is_set_aside():
-            files.set_aside(keep_log=False)  # Even without peers, for a salvage.
+            # Finish the move even if no repair follows, so that a salvage finds all
+            # files in one place.
+            files.set_aside(keep_log=False)
             return CorruptionError(f"the repair of {data_dir} was interrupted")
         if files.is_empty() or self._settings.force_new_cluster:
             return None
         if isinstance(damage := find_restriction(files, data_dir), DivergedError):
-            raise damage
+            raise damage  # No repair: this may be the only copy of a write.
         return damage
 
-    async def run(self, damage: Damage, refusal: str = "") -> tuple[int, int] | None:
+    async def run(self, damage: Damage, unsupported: str = "") -> Ids | None:
         """Replace the damaged files; the member must then be opened.
 
-        Return the member and cluster IDs for a new log, or None if the log was kept.
-        ``refusal`` is the reason why the configuration rules out a repair, if it does.
+        Return the IDs for the new log of a rebuild, or None if the log was kept.
+        ``unsupported`` is the reason why the configuration rules out a repair, if any.
 
         Raises:
             CorruptionError: no repair is possible; the message says what to do.
@@ -258,158 +323,174 @@ class Repair:
         note_damage(self._files, damage, was_serving=False)
         if not self._peer_urls():
             raise self.give_up(damage, "it has no peers")
-        with ExitStack() as stack:
-            copy = await self._examine(damage, stack)
-            self.check_allowed(damage, refusal)
+        with ExitStack() as open_log:
+            copy = await self._prepare_backend_copy(damage, open_log)
+            self.check_allowed(damage, unsupported)
             if copy is None:
-                stack.close()
+                open_log.close()  # A rebuild moves the log.
                 timeout_s = self._settings.election_timeout_s
                 await self._host.sleep(SETTLE_TIMEOUTS * timeout_s)
             elif copy.adopt_inbox():
+                # An interrupted repair has already fetched the snapshot.
                 self._replace_backend(copy, self._files.sizes().backend)
                 return None
             return await self._repair_from_peers(damage, copy)
 
-    def check_allowed(self, damage: Damage, refusal: str) -> None:
-        """Raise CorruptionError if the configuration or rule 4 forbids a repair."""
-        if self._settings.force_new_cluster:
-            refusal = "it runs with --force-new-cluster"
-        is_worn_out = len(self._recent_repairs()) >= REPAIRS_MAX
-        if not refusal and is_worn_out and not self._files.is_set_aside():
-            refusal = f"it has just done so {REPAIRS_MAX} times; replace its disk"
+    def check_allowed(self, damage: Damage, unsupported: str) -> None:
+        """Raise CorruptionError if the configuration or the limit forbids a repair."""
+        refusal = find_refusal(
+            unsupported,
+            is_forced=self._settings.force_new_cluster,
+            recent_repairs=len(self._recent_repairs()),
+            is_resumed=self._files.is_set_aside(),
+        )
         if refusal:
             raise self.give_up(damage, refusal)
 
-    async def _examine(self, damage: Damage, stack: ExitStack) -> BackendCopy | None:
-        """Verify the log, and return a copy that keeps it unless it is of no use."""
-        files, host, data_dir = self._files, self._host, self._settings.data_dir
-        noted = find_restriction(files, data_dir)
+    async def _prepare_backend_copy(
+        self, damage: Damage, open_log: ExitStack
+    ) -> BackendCopy | None:
+        """Return None if the member needs a rebuild instead; see the table above."""
+        noted = find_restriction(self._files, self._settings.data_dir)
         if isinstance(damage, OutdatedError) or isinstance(noted, OutdatedError):
-            return None
-        applied, is_outdated = 0, False
+            return None  # Row 1.
         try:
-            # Any other error, such as a full disk, says nothing about the log.
-            wal = stack.enter_context(host.open_log())
-            index, end = wal.first_index(), wal.last_index() + 1
-            while index < end:
-                index += len(wal.read(index, end, READ_BYTES))
-                await host.sleep(0)
+            wal = open_log.enter_context(self._host.open_log())
+            await self._verify_log(wal)
         except CorruptionError as exc:
+            # Row 2. Any other error, such as a full disk, says nothing about the log.
             LOG.warn("the log cannot be kept", reason=f"{exc}")
             return None
-        with (
-            suppress(StorageError),
-            closing(host.open_backend()) as backend,
-            backend.snapshot() as view,
-        ):
-            with suppress(StorageError):
-                is_outdated = view.get(CLUSTER, OUTDATED_ROW) is not None
-            if (row := view.get(META, STATE_KEY)) is not None:
-                applied = decode_state(row).applied_index
-        if is_outdated or applied >= end:
-            try_note(files, OUTDATED, b"")  # The backend was the only evidence.
+        applied, is_marked_outdated = self._read_backend()
+        if is_marked_outdated or applied > wal.last_index():
+            # Row 3. Save that in a file, since the backend is about to be replaced.
+            try_note(self._files, OUTDATED, b"")
             return None
         # Every start loads this module, but few need a repair.
         from revstore_member.replica.damage.backend_copy import BackendCopy
 
-        return BackendCopy(wal, host.inbox, applied)
+        return BackendCopy(wal, self._host.inbox, applied)
+
+    async def _verify_log(self, wal: Wal) -> None:
+        """Read every entry, which verifies it. Raises: StorageError."""
+        index = wal.first_index()
+        end = wal.last_index() + 1
+        while index < end:
+            index += len(wal.read(index, end, READ_BYTES))
+            await self._host.sleep(0)  # Let the process answer its health probes.
+
+    def _read_backend(self) -> tuple[int, bool]:
+        """Return the applied index, and whether the backend marks the log as outdated.
+
+        The backend may be damaged, so each is 0 or False if it cannot be read.
+        """
+        applied = 0
+        is_marked_outdated = False
+        with (
+            suppress(StorageError),
+            closing(self._host.open_backend()) as backend,
+            backend.snapshot() as view,
+        ):
+            with suppress(StorageError):
+                is_marked_outdated = view.get(CLUSTER, OUTDATED_ROW) is not None
+            if (row := view.get(META, STATE_KEY)) is not None:
+                applied = decode_state(row).applied_index
+        return applied, is_marked_outdated
 
     async def _repair_from_peers(
         self, damage: Damage, copy: BackendCopy | None
-    ) -> tuple[int, int] | None:
-        host, settings = self._host, self._settings
-        deadline = host.clock.now() + peer_wait_s(settings)
+    ) -> Ids | None:
+        """Ask the peers until the repair succeeds, or the time is up."""
+        host = self._host
+        own_urls = self._settings.peer_urls
+        deadline = host.clock.now() + peer_wait_s(self._settings)
         urls = self._peer_urls()
         while True:
-            responses = await host.ask(urls.difference(settings.peer_urls))
-            obstacle = self._why_unknown(responses, copy)
-            for source, member_id in self._sources(responses, copy):
-                is_alike = source.backend == settings.backend.name
-                size = is_alike * source.backend_bytes or self._files.sizes().backend
-                if copy is None and not source.has_quorum_without(member_id):
-                    obstacle = "no leader that knows it has a quorum without it"
-                elif obstacle := self.lack_of_room(size, keep_log=copy is not None):
-                    break
-                elif copy is None:
-                    ids = member_id, source.cluster_id
-                    contacts = _encode_contacts(*ids, source.members)
-                    try_note(self._files, CONTACTS, contacts)
-                    self.replace_all(size)
-                    return ids
-                elif not (obstacle := await self._fetch(source, copy)):
-                    self._replace_backend(copy, size)
+            responses = await host.ask(urls.difference(own_urls))
+            own_ids = self._own_ids(copy)
+            sources = find_sources(responses, own_urls, own_ids)
+            if not sources:
+                obstacle = explain_no_source(responses, own_urls, own_ids)
+            elif copy is not None:
+                obstacle = await self._try_backend_copy(sources, copy)
+                if not obstacle:
                     return None
+            elif (leader := find_rebuild_source(sources)) is not None:
+                obstacle = self._try_rebuild(leader)
+                if not obstacle:
+                    return leader.ids
+            else:
+                obstacle = "no leader that knows it has a quorum without it"
             if host.clock.now() >= deadline:
-                has_leader = any(status.active for status in responses)
+                has_leader = any(status.is_leader for status in responses)
                 raise self.give_up(damage, obstacle, lacks_peers=not has_leader)
             # The leader may be a member that we have not heard of.
             urls.update(*(m.peer_urls for status in responses for m in status.members))
-            await host.sleep(settings.election_timeout_s / 2)
+            await host.sleep(self._settings.election_timeout_s / 2)
 
-    def _sources(
-        self, responses: list[PeerStatus], copy: BackendCopy | None
-    ) -> Iterator[tuple[PeerStatus, int]]:
-        """Yield this cluster's members, the leader first, and their ID for this one."""
-        identity = self._identity(copy)
-        for status in sorted(responses, key=lambda status: not status.active):
-            member = status.find(self._settings.peer_urls)
-            # A cluster that has never seen this member run was created or restored at
-            # the same addresses, and need not have this member's data.
-            if member is None or not member.has_started:
-                continue
-            if identity in (None, (member.id, status.cluster_id)):
-                yield status, member.id
-
-    def _identity(self, copy: BackendCopy | None) -> tuple[int, int] | None:
+    def _own_ids(self, copy: BackendCopy | None) -> Ids | None:
+        """Return the IDs from the log if it is kept, or else from ``cluster.json``."""
         if copy is not None:
-            return decode_metadata(copy.wal.recovery().metadata)
+            return Ids(*decode_metadata(copy.wal.recovery().metadata))
         contacts = read_note(self._files, CONTACTS, Contacts)
-        return (contacts.member_id, contacts.cluster_id) if contacts else None
+        return Ids(contacts.member_id, contacts.cluster_id) if contacts else None
 
-    def _why_unknown(
-        self, responses: list[PeerStatus], copy: BackendCopy | None
+    async def _try_backend_copy(
+        self, sources: Sequence[Source], copy: BackendCopy
     ) -> str:
-        """Return the obstacle for the case that no peer is a source."""
-        member_id, cluster_id = self._identity(copy) or (0, 0)
-        for status in responses:
-            if status.cluster_id != cluster_id:
-                continue
-            member = next((m for m in status.members if m.id == member_id), None)
-            if member is None and status.active:  # A follower's list may be old.
-                return "it was removed from the cluster"
-            if member is not None and member != status.find(self._settings.peer_urls):
-                flag = f"--initial-advertise-peer-urls={','.join(member.peer_urls)}"
-                return f"the cluster has other URLs for it; start it with {flag}"
-            if member is not None and not member.has_started and status.active:
-                return (
-                    "the cluster has never seen it serving; remove the member, and add "
-                    "it again with an empty data directory"
-                )
-        return "no healthy peer that knows it responded"
+        """Copy from the first source that works. Return the obstacle, if none does."""
+        obstacle = ""
+        for source in sources:
+            size = self._expected_bytes(source.status)
+            if lack := self.lack_of_room(size, keep_log=True):
+                return lack
+            try:
+                await self._host.fetch(source.status, copy)
+            except RevstoreError as exc:
+                peer = f"{source.status.member_id:x}"
+                LOG.warn("failed to copy a peer's backend", peer=peer, reason=f"{exc}")
+                obstacle = f"the backend of {peer} cannot be copied: {exc}"
+            else:
+                self._replace_backend(copy, size)
+                return ""
+        return obstacle
+
+    def _try_rebuild(self, leader: Source) -> str:
+        """Set all files aside, or return the obstacle."""
+        size = self._expected_bytes(leader.status)
+        if lack := self.lack_of_room(size, keep_log=False):
+            return lack
+        # The empty member has no member list, so save the leader's for it.
+        member_id, cluster_id = leader.ids
+        contacts = encode_peers(member_id, cluster_id, leader.status.members)
+        try_note(self._files, CONTACTS, contacts)
+        self.replace_all(size)
+        return ""
+
+    def _expected_bytes(self, source: PeerStatus) -> int:
+        """Estimate the size of the new backend. Only the same engine is comparable."""
+        if source.backend == self._settings.backend.name and source.backend_bytes:
+            return source.backend_bytes
+        return self._files.sizes().backend
 
     def lack_of_room(self, size: int, *, keep_log: bool) -> str:
-        """Say how much space a copy of ``size`` bytes lacks, if any (rule 3)."""
+        """Describe the space that is missing for ``size`` bytes of new data, if any."""
         if self._files.is_set_aside():
-            return ""
+            return ""  # The files have moved, so there is no way but forward.
         own = self._files.sizes()
-        # Each new part can take the place of the old one; see ``make_room``.
-        received, growth = max(size - own.snapshot, 0), max(size - own.backend, 0)
-        needs = Sizes(received, growth, 0 if keep_log else own.log)
+        # Only growth counts, because ``make_room`` deletes the old files if necessary.
+        needs = Sizes(
+            snapshot=max(size - own.snapshot, 0),
+            backend=max(size - own.backend, 0),
+            log=0 if keep_log else own.log,
+        )
         missing = self._files.missing_bytes(needs, keep_damaged=False)
         return f"its disk needs {missing} more free bytes" if missing else ""
 
-    async def _fetch(self, source: PeerStatus, copy: BackendCopy) -> str:
-        try:
-            await self._host.fetch(source, copy)
-        except RevstoreError as exc:
-            peer = f"{source.member_id:x}"
-            LOG.warn("failed to copy a peer's backend", peer=peer, reason=f"{exc}")
-            return f"the backend of {peer} cannot be copied: {exc}"
-        return ""
-
     def _replace_backend(self, copy: BackendCopy, size: int) -> None:
-        self._record(size)
-        # After a crash, the next start may find any mixture of old and new rows.
+        self._count_repair(size)
+        # A crash can leave any mixture of old and new rows. This note makes the next
+        # start verify all of them.
         self._files.write_note(SUSPECT, b"")
         copy.commit()
         self._files.set_aside(keep_log=True)
@@ -417,35 +498,38 @@ class Repair:
         LOG.warn("replaced the damaged backend with a peer's, and set it aside")
 
     def replace_all(self, size: int) -> None:
-        """Set the log and the backend aside, for a copy of ``size`` bytes."""
-        if not self._files.is_set_aside():
-            self._record(size)
+        """Set the log and the backend aside, for ``size`` bytes of new data."""
+        if not self._files.is_set_aside():  # A resumed repair does not count again.
+            self._count_repair(size)
         self._files.set_aside(keep_log=False)
         LOG.warn("set the damaged files aside; starting empty")
 
-    def _record(self, size: int) -> None:
+    def _count_repair(self, size: int) -> None:
         history = History((*self._recent_repairs(), self._host.unix_time()), size)
         self._files.write_note(HISTORY, msgspec.json.encode(history))
         self.count += 1
 
     def _recent_repairs(self) -> list[float]:
         history = read_note(self._files, HISTORY, History) or History()
-        now = self._host.unix_time()  # The clock may have been set back.
+        now = self._host.unix_time()
+        # If the clock has been set back, a time far in the future must not count.
         return [time for time in history.times if abs(now - time) < self._period_s]
 
     def _peer_urls(self) -> set[str]:
+        """Return the URLs to ask first."""
         settings = self._settings
-        urls = {url for urls in settings.initial_cluster.values() for url in urls}
-        # After --force-new-cluster, the flags may still name the former peers. Their
-        # cluster has the same IDs, but none of the later writes.
+        # Prefer the saved URLs. After --force-new-cluster, the flags may still name the
+        # former peers, whose cluster has the same IDs but none of the later writes.
         if contacts := read_note(self._files, CONTACTS, Contacts):
             urls = set(contacts.peer_urls)
+        else:
+            urls = {url for urls in settings.initial_cluster.values() for url in urls}
         return urls.difference(settings.peer_urls)
 
     def give_up(
         self, damage: Damage, reason: str, *, lacks_peers: bool = False
     ) -> CorruptionError:
-        """Return the error for damage that stays; it names the way out."""
+        """Return the error for damage that cannot be repaired, with advice."""
         data_dir = self._settings.data_dir
         advice = (
             f"Its files are unchanged. 'revstore check {data_dir}' lists the "

@@ -1,4 +1,9 @@
-"""The files that repairs keep in a data directory; docs/design/repair.md lists them.
+"""The data directory as a repair sees it: its notes, its space, and moving its files.
+
+A repair replaces a member's damaged files with a peer's data. It does not delete them,
+but *sets them aside*: it moves them to the subdirectory ``damaged``, which is called
+``damaged.tmp`` until the move is complete. A *note* is a small file at the top of the
+directory, which stays readable when the log and the backend are not (``layout``).
 
 The log, the backend or all of ``member`` may be on another file system. Their files then
 go to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
@@ -6,7 +11,7 @@ go to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
 Invariants:
 
 1. Files are only renamed, so setting them aside needs no space and loses nothing.
-2. At most one damaged copy is kept.
+2. Only the files of the last repair are kept.
 3. After a crash at any step, the log is either in place, or ``is_set_aside`` holds and
    ``set_aside`` can be called again to finish.
 """
@@ -52,29 +57,32 @@ class RepairFiles:
     def __init__(
         self, path: Path, wal_dir: Path | None = None, backend: str = ""
     ) -> None:
-        self._path, self._member = path, path / MEMBER
+        self._path = path
+        self._member = path / MEMBER
         self.backend_path = self._member / backend
         self._wal_path = wal_dir or self._member / "wal"
         self._places = self._member, self.backend_path, self._wal_path
-        """The directories for the first three ``Sizes``."""
+        """The directories of the snapshot, the backend and the log, as in ``Sizes``."""
 
     @classmethod
     def of(cls, settings: MemberSettings) -> RepairFiles:
         return cls(settings.data_dir, settings.wal_dir, settings.backend.name)
 
     def make_inbox(self) -> FileInbox:
+        """Return the file for received snapshots, which may displace ``damaged``."""
         return FileInbox(self._member / "snapshot.in", partial(repair.make_room, self))
 
     def read_note(self, name: str) -> bytes | None:
         try:
             return (self._path / name).read_bytes()
-        except OSError:  # An unreadable mark still counts.
+        except OSError:  # Some notes count by their mere existence.
             return b"" if os.path.lexists(self._path / name) else None
 
     def write_note(self, name: str, content: bytes | None) -> None:
         with self._errors(f"write {name}"):
             if content is not None:
-                (self._path / name).touch(0o600)  # A mark counts even on a full disk.
+                # On a full disk, at least the empty file can be created.
+                (self._path / name).touch(0o600)
                 write_file(self._path / name, content)
             else:
                 (self._path / name).unlink(missing_ok=True)
@@ -87,14 +95,16 @@ class RepairFiles:
         return Sizes(inbox, *(_usage(part).total() for part in parts))
 
     def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
-        free = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
-        disks = {}
+        # Both are by device, since the parts may be on different disks.
+        balance = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
+        free = {}
         with self._errors("measure the free space"):
             for place, size in zip(self._places, needs, strict=False):
                 path = place if place.exists() else self._path
-                disks[device := path.stat().st_dev] = shutil.disk_usage(path).free
-                free[device] -= size
-        return sum(max(-free[device] - size, 0) for device, size in disks.items())
+                device = path.stat().st_dev
+                free[device] = shutil.disk_usage(path).free
+                balance[device] -= size
+        return sum(max(-balance[device] - free[device], 0) for device in free)
 
     def is_empty(self) -> bool:
         return _is_empty(self._path)
@@ -106,7 +116,8 @@ class RepairFiles:
         """With ``keep_log``, the caller has locked the directory. Raises: LockedError."""
         with self._errors("set the files aside"):
             if keep_log:
-                # What remains is a damaged or empty backend, so a crash needs no marker.
+                # This needs no ``damaged.tmp``. A crash leaves a damaged or empty backend,
+                # which the next start replaces anyway.
                 self.drop_damaged()
                 make_durable(kept := self._path / DAMAGED / MEMBER)
                 _move_contents(self.backend_path, kept / self.backend_path.name)
@@ -123,21 +134,26 @@ class RepairFiles:
                 _remove(path)
 
     def _move_all(self) -> None:
-        data_dir, member, moving = self._path, self._member, self._path / MOVING
+        """Move the whole member. Each step can be repeated after a crash."""
+        data_dir = self._path
+        member = self._member
+        moving = data_dir / MOVING
         if not moving.is_dir():
             if is_set_aside(data_dir):
                 return
             self.drop_damaged()
             make_durable(moving)
-        # The manifest and its spare go first, so that a part never looks like the whole.
+        # The manifest goes first, so that no start takes what remains for a whole member.
         names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
         _move(data_dir, [data_dir / name for name in names], moving)
         make_durable(member)
         _make_target(member, moving / MEMBER)
         parts = {self.backend_path.name: self.backend_path, "wal": self._wal_path}
         places = {path.resolve() for path in parts.values()}
+        # With --wal-dir, a leftover "wal" here would collide with the real log.
         if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
             (member / "wal").rename(member / "wal.unused")
+        # The spare manifest is among these, and so also goes before the data.
         others = [
             path for path in list_contents(member) if path.resolve() not in places
         ]
@@ -159,7 +175,7 @@ class RepairFiles:
 
 
 def read_contacts(data_dir: Path) -> Contacts | None:
-    """Return the saved contacts, or None if they are missing or unreadable."""
+    """Return the saved IDs and peer URLs, or None if they are missing or unreadable."""
     return repair.read_note(RepairFiles(data_dir), layout.CONTACTS, Contacts)
 
 
@@ -215,6 +231,7 @@ def _usage(directory: Path) -> Counter[int]:
     """Return the bytes that a directory's files take, by device."""
     usage = Counter[int]()
     for parent, children, names in os.walk(directory, followlinks=True):
+        # That directory is counted through its link in ``damaged``.
         children[:] = set(children) - {ELSEWHERE}
         for name in names:
             with suppress(OSError):  # An engine may delete it meanwhile.
@@ -237,7 +254,8 @@ def _make_target(source: Path, target: Path) -> None:
     _remove(local)
     make_durable(local)
     try:
-        # Only an attempt is reliable: two mounts may have the same device number.
+        # Only a rename shows whether both are on one mount: two mounts may have the same
+        # device number.
         local.rename(target)
     except OSError as exc:
         if exc.errno != errno.EXDEV:

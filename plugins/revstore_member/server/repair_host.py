@@ -1,0 +1,166 @@
+"""A server's disk and network access for the repair of its closed member.
+
+A damaged member repairs itself with a peer's data. ``damage.repair`` has that procedure,
+and does its I/O through the interface ``Host``, which this module implements.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Iterator
+from contextlib import closing, contextmanager, suppress
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+from revstore.common.clock import MonotonicClock
+from revstore.errors import ApiError, CorruptionError, TransportError
+from revstore.interfaces.backend import Backend
+from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOptions
+from revstore.interfaces.wal import Wal
+from revstore_member.replica.damage.rebuild import COPY
+from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.peers.calls import PeerCalls
+from revstore_member.replica.peers.peer_status import (
+    STATUS_REQUEST,
+    PeerStatus,
+    decode_peer_status,
+)
+from revstore_member.replica.peers.peering import CALL
+from revstore_member.replica.peers.snapshot_streams import receive_snapshot
+from revstore_member.replica.startup.datadir import DataDir, has_data
+from revstore_member.server.hookspecs import Setup
+from revstore_member.state.apply.entries import decode_metadata
+from revstore_member.state.mvcc.tables import KEYSPACES
+
+if TYPE_CHECKING:
+    from revstore_member.replica.damage.backend_copy import BackendCopy
+
+ASK_TIMEOUT_S = 3.0
+OFFER_TIMEOUT_S = 10.0
+"""The time for a peer to connect, flush its backend and begin to send it."""
+RETRY_S = 0.2
+
+
+class ServerHost:
+    """See ``damage.repair.Host``."""
+
+    def __init__(self, setup: Setup, files: RepairFiles) -> None:
+        self._settings = setup.settings
+        self._plugins = setup.plugins
+        self._peers = setup.peers
+        self._files = files
+        self.clock = MonotonicClock()
+        self.inbox = files.make_inbox()
+
+    def unix_time(self) -> float:
+        return time.time()
+
+    async def sleep(self, time_s: float) -> None:
+        await asyncio.sleep(time_s)
+
+    @contextmanager
+    def open_log(self) -> Iterator[Wal]:
+        """Lock the directory, and open its log. Raises: CorruptionError if it has none."""
+        settings = self._settings
+        log = settings.wal
+        if not has_data(settings.data_dir):
+            raise CorruptionError("its manifest is missing")
+        places = settings.data_dir, settings.wal_dir, settings.backend.name, log.name
+        with closing(DataDir(*places)) as directory:
+            options = dict(log.options)
+            wal = self._plugins.make_wal(
+                log.name, directory.wal_path, b"", False, options
+            )
+            with closing(wal):
+                if wal.recovery().metadata:
+                    yield wal
+                    return
+            # A log without the member's IDs has just been created, by opening it.
+            directory.remove_new_log()
+            raise CorruptionError("its files are missing")
+
+    def open_backend(self) -> Backend:
+        choice = self._settings.backend
+        path = self._files.backend_path
+        options = dict(choice.options)
+        return self._plugins.make_backend(choice.name, path, KEYSPACES, options)
+
+    async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
+        statuses = await asyncio.gather(*map(self._ask, sorted(urls)))
+        return [status for status in statuses if status is not None]
+
+    async def _ask(self, url: str) -> PeerStatus | None:
+        peers = self._peers
+        assert peers is not None
+        with suppress(TransportError):
+            response = await peers.transport.ask(
+                url, STATUS_REQUEST, peers.tls, ASK_TIMEOUT_S
+            )
+            return decode_peer_status(response)
+        return None
+
+    async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
+        """Receive a peer's snapshot. Raises: TransportError.
+
+        A peer sends data only to the URLs in its member list. So this listens there, and
+        connects under the member's own IDs, but takes no part in consensus.
+        """
+        peers = self._peers
+        assert peers is not None
+        peer = source.member_id
+        random = SystemRandom()
+        member_id, cluster_id = decode_metadata(copy.wal.recovery().metadata)
+        urls = [url for m in source.members if m.id == peer for url in m.peer_urls]
+        options = PeerOptions(
+            cluster_id, member_id, tuple(peers.urls), random, tls=peers.tls
+        )
+        handler = _SnapshotHandler()
+        links = await peers.transport.join(options, handler)
+        try:
+            links.set_peer(peer, urls)
+            handler.calls = PeerCalls(
+                self.clock,
+                lambda member, payload: links.send(member, Lane.CONTROL, payload),
+                random.getrandbits(64),
+            )
+            await self._request_snapshot(peer, handler.calls, handler.stream)
+            if error := await receive_snapshot(copy, handler.stream.result()):
+                raise TransportError(error)
+        finally:
+            await links.close()
+
+    async def _request_snapshot(
+        self, peer: int, calls: PeerCalls, stream: asyncio.Future[IncomingStream]
+    ) -> None:
+        """Ask a peer until its ``stream`` begins. Raises: TransportError."""
+        responses: list[bytes | ApiError] = []
+        deadline = self.clock.now() + OFFER_TIMEOUT_S
+        while not stream.done():
+            if self.clock.now() >= deadline:
+                if responses and isinstance(responses[-1], ApiError):
+                    raise TransportError(f"{responses[-1]}")
+                raise TransportError("it sent nothing")
+            # The call fails until there are connections in both directions. An empty
+            # response means that the peer has agreed.
+            if b"" not in responses:
+                calls.call(peer, COPY, b"", OFFER_TIMEOUT_S, responses.append)
+            await asyncio.wait([stream], timeout=RETRY_S)
+
+
+class _SnapshotHandler(PeerHandler):
+    """Accepts the responses to calls and one snapshot, and ignores Raft messages."""
+
+    def __init__(self) -> None:
+        self.calls: PeerCalls | None = None
+        self.stream: asyncio.Future[IncomingStream] = asyncio.Future()
+
+    def on_message(self, sender: int, lane: Lane, payload: bytes) -> None:
+        if self.calls is not None and payload.startswith(CALL):
+            self.calls.receive(sender, payload)
+
+    def on_stream(self, stream: IncomingStream) -> None:
+        if self.stream.done():
+            stream.refuse("this member is already receiving a snapshot")
+        else:
+            self.stream.set_result(stream)
