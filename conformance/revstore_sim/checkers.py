@@ -1,17 +1,16 @@
 """Safety checks that run continuously against every member.
 
-The rules come from the consensus contract and, for Raft, from figure 3 of its paper.
+The rules of the log are the conformance suite's ``SafetyRules``. The others need a real
+member: its log's syncs, Raft's messages, and its store.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
-from zlib import crc32
 
 from revstore.interfaces.consensus import (
     ConfChange,
-    LogReader,
     Message,
     MessageType,
     Persist,
@@ -21,6 +20,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, Event
+from revstore_conformance.consensus.safety import Rule, SafetyRules, is_quorum
 from revstore_features.integrity.agreement.check import DigestCheck
 from revstore_features.integrity.agreement.differences import Matches, Values
 from revstore_member.replica.replica import Replica
@@ -29,37 +29,7 @@ from revstore_sim.journal import Journal
 from revstore_sim.world import World
 
 DIGESTS = "equal digests"
-STATE_MACHINE = "state-machine safety"
 DURABLE_MESSAGES = "durable votes and acknowledgements"
-
-
-class LeaderCompleteness:
-    """A leader has every entry that was committed in an earlier term."""
-
-    def __init__(self, world: World) -> None:
-        self._world = world
-        self._entry_terms: dict[int, int] = {}
-        self._committed_in: dict[int, int] = {}
-        """The lowest term in which each index was reported committed. This can be much
-        later than the entry's own term, and leaders in between need not have the entry.
-        """
-
-    def record_committed(self, entries: Sequence[Entry], term: int) -> None:
-        for entry in entries:
-            index = entry.index
-            self._entry_terms[index] = entry.term
-            self._committed_in[index] = min(term, self._committed_in.get(index, term))
-
-    def check_leader(self, member: str, log: LogReader, term: int) -> None:
-        index = max(self._committed_in, default=0)
-        while index > 0 and self._committed_in.get(index, 0) >= term:
-            index -= 1
-        if index == 0 or index < log.first_index():
-            return
-        self._world.counters["checked: logs of new leaders"] += 1
-        if log.term(index) != self._entry_terms.get(index):
-            message = f"{member} leads term {term} but lacks committed entry {index}"
-            self._world.fail("leader completeness", message)
 
 
 class Observations:
@@ -68,16 +38,9 @@ class Observations:
     def __init__(self, world: World) -> None:
         self.world = world
         self.journal = Journal(world)
-        self.completeness = LeaderCompleteness(world)
-        self.leaders: dict[int, str] = {}
-        """The leader of each term."""
+        self.rules = SafetyRules(world.fail)
         self.votes: dict[str, dict[int, int]] = {}
         """Each member's vote, by term."""
-        self.checksums: dict[tuple[int, int], int] = {}
-        self.previous_terms: dict[tuple[int, int], int] = {}
-        """Keyed by an appended entry's (index, term), like ``checksums``."""
-        self.committed: dict[int, tuple[int, int]] = {}
-        """(term, checksum) by index."""
         self.revisions: dict[int, int] = {}
         self.memberships: dict[int, ConfState] = {}
         """Keyed by applied index, like ``revisions``."""
@@ -119,6 +82,7 @@ class MemberChecker(MessageChecker):
 
     def __init__(self, seen: Observations, name: str, replica: Replica) -> None:
         self._seen = seen
+        self._rules = seen.rules
         self._world = seen.world
         self._name = name
         self._replica = replica
@@ -126,7 +90,7 @@ class MemberChecker(MessageChecker):
         assert isinstance(replica.wal, SimulatedWal)
         self._wal = seen.wals[replica.member_id] = replica.wal
         last = self._wal.last_index()
-        self._terms = {last: self._wal.term(last) or 0}
+        self._terms = {last: self._wal.term(last)}
         self._commit_at_election: int | None = None
         """The commit index when elected; cleared by the leader's first commit."""
         self._new_membership: ConfState | None = None
@@ -160,7 +124,8 @@ class MemberChecker(MessageChecker):
         self._world.counters["checked: votes and acknowledgements"] += 1
 
     def _check_vote(self, term: int, candidate: int) -> None:
-        if _conflicts(self._seen.votes.setdefault(self._name, {}), term, candidate):
+        votes = self._seen.votes.setdefault(self._name, {})
+        if votes.setdefault(term, candidate) != candidate:
             self._fail(DURABLE_MESSAGES, f"votes twice in term {term}")
         state = self._wal.durable_state
         if (state.term, state.vote) != (term, candidate) and state.term <= term:
@@ -198,49 +163,44 @@ class MemberChecker(MessageChecker):
         consensus.apply_conf_change = checked_change  # type: ignore[method-assign] # hook
 
     def _check_election(self) -> None:
-        """There is at most one leader per term."""
-        term, leaders = self._status().term, self._seen.leaders
-        if leaders.get(term) != self._name:
+        term = self._status().term
+        if self._rules.leaders.get(term) != self._name:
             self._world.counters.update(
                 ["elections won", "checked: terms with a leader"]
             )
             self._world.trace(self._name, f"leads term {term}")
-        if _conflicts(leaders, term, self._name):
-            self._fail("election safety", f"and {leaders[term]} both lead term {term}")
+        self._rules.check_leader(self._name, term)
         # Another protocol may complete its log, or commit old entries, in other ways.
         if self._world.profile.is_raft:
-            self._seen.completeness.check_leader(self._name, self._wal, term)
+            self._world.counters["checked: logs of new leaders"] += 1
+            self._rules.check_complete(self._name, term, self._has)
             self._commit_at_election = self._status().commit
 
+    def _has(self, entry: Entry) -> bool:
+        """Return True if the entry is in the log, or in the state before it."""
+        wal = self._wal
+        return entry.index < wal.first_index() or wal.term(entry.index) == entry.term
+
     def _check_persist(self, persist: Persist) -> None:
-        """Entries with the same index and term match, and so do their predecessors."""
-        seen = self._seen
         if persist.snapshot is not None:
             self._terms = {persist.snapshot.meta.index: persist.snapshot.meta.term}
             self._world.counters["snapshots received"] += 1
-            seen.on_install(self._replica.member_id)
-        for entry in persist.entries:
-            self._world.counters["checked: entries appended"] += 1
-            position = entry.index, entry.term
-            if _conflicts(seen.checksums, position, crc32(entry.data) ^ entry.type):
-                self._fail("log matching", f"has a different entry at {position}")
+            self._seen.on_install(self._replica.member_id)
+        if entries := persist.entries:
+            self._world.counters["checked: entries appended"] += len(entries)
             # The previous term may be unknown after a snapshot or a restart.
-            previous = self._terms.get(entry.index - 1)
-            if previous and _conflicts(seen.previous_terms, position, previous):
-                self._fail("log matching", f"has a different entry before {position}")
-            self._terms[entry.index] = entry.term
+            previous_term = self._terms.get(entries[0].index - 1)
+            self._rules.check_appended(self._name, entries, previous_term)
+            self._terms.update((entry.index, entry.term) for entry in entries)
 
     def _check_committed(self, entries: Sequence[Entry]) -> None:
-        """All members commit the same entry at each index."""
-        status, seen = self._status(), self._seen
+        status = self._status()
         if status.role is Role.LEADER:
             self._check_first_commit(status)
             self._check_durable(status.conf_state, entries[-1])
         for entry in entries:
-            if _conflicts(seen.committed, entry.index, (entry.term, crc32(entry.data))):
-                problem = f"commits a different entry {entry.index} (term {entry.term})"
-                self._fail(STATE_MACHINE, problem)
-        seen.completeness.record_committed(entries, status.term)
+            self._rules.check_committed(self._name, entry)
+        self._rules.require_after(status.term, entries[-1])
 
     def _check_first_commit(self, status: Status) -> None:
         """A leader's first commit is from its own term (section 5.4.2, figure 8)."""
@@ -256,11 +216,11 @@ class MemberChecker(MessageChecker):
     def _check_durable(self, conf: ConfState, entry: Entry) -> None:
         """A leader commits only entries that are durable on a quorum (C-04)."""
         self._world.counters["checked: commits durable"] += 1
-        for voters in filter(None, (conf.voters, conf.voters_outgoing)):
-            count = sum(self._seen.is_durable(voter, entry) for voter in voters)
-            if count <= len(voters) // 2:
-                problem = f"commits {entry.index} with {count} of {len(voters)} copies"
-                self._fail("commit durability", problem)
+        voters = {*conf.voters, *conf.voters_outgoing}
+        holders = {voter for voter in voters if self._seen.is_durable(voter, entry)}
+        if voters and not is_quorum(conf, holders):
+            copies = f"{len(holders)} of {len(voters)} copies"
+            self._fail("commit durability", f"commits {entry.index} with {copies}")
 
     # ----- the state machine
 
@@ -323,7 +283,10 @@ class MemberChecker(MessageChecker):
         """Entries are applied in order, with the same result on every member."""
         self._world.counters["checked: entries applied"] += count
         if index != self._applied + count:
-            self._fail(STATE_MACHINE, f"applies entry {index} after {self._applied}")
+            self._fail(
+                Rule.STATE_MACHINE_SAFETY,
+                f"applies entry {index} after {self._applied}",
+            )
         self._applied = index
         self._check_revision(index, revision)
         if self._new_membership is not None:
@@ -333,13 +296,11 @@ class MemberChecker(MessageChecker):
     def _check_revision(self, index: int, revision: int) -> None:
         if (expected := self._seen.revisions.setdefault(index, revision)) != revision:
             problem = f"has revision {revision} at entry {index}, not {expected}"
-            self._fail(STATE_MACHINE, problem)
+            self._fail(Rule.STATE_MACHINE_SAFETY, problem)
 
     def _check_membership(self, index: int, conf: ConfState) -> None:
         if (expected := self._seen.memberships.setdefault(index, conf)) != conf:
-            self._fail(STATE_MACHINE, f"has {conf} at entry {index}, not {expected}")
-
-
-def _conflicts(seen: dict[Any, Any], key: object, value: object) -> bool:
-    """Record a key's first value; return True if a later one differs."""
-    return bool(seen.setdefault(key, value) != value)
+            self._fail(
+                Rule.STATE_MACHINE_SAFETY,
+                f"has {conf} at entry {index}, not {expected}",
+            )

@@ -1,12 +1,13 @@
-"""The record of a model cluster, and the safety rules that hold for any protocol.
+"""The record of a model cluster, and the checks that hold for any protocol.
 
-The rules look at what members persist, commit and report, never at their messages.
+The checks look at what members persist, commit and report, never at their messages.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import NoReturn
 from zlib import crc32
 
 import msgspec
@@ -14,9 +15,16 @@ import msgspec
 from revstore.interfaces.consensus import Status
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
 from revstore_conformance.consensus.disk import Disk, Image
+from revstore_conformance.consensus.safety import Rule, SafetyRules, is_quorum
 from revstore_conformance.failures import ClauseError
 
 EVENTS_MAX = 40
+CLAUSES = {
+    Rule.ELECTION_SAFETY: "C-13",
+    Rule.LOG_MATCHING: "C-12",
+    Rule.LEADER_COMPLETENESS: "C-04",
+    Rule.STATE_MACHINE_SAFETY: "C-04",
+}
 
 
 class Violation(ClauseError):  # noqa: N818 - a result, not a test error
@@ -48,9 +56,6 @@ class History:
     def __init__(self) -> None:
         self.disks: dict[int, Disk] = {}
         self.states: dict[int, State] = {}
-        self.leaders: dict[int, int] = {}
-        self.entries: dict[int, Entry] = {}
-        """The committed entries by index."""
         self.committed = 0
         self.memberships: list[ConfState] = []
         """The results of the applied changes, oldest first."""
@@ -60,19 +65,14 @@ class History:
         """For each unique proposal: 1, or 0 if it was dropped or has committed."""
         self.events: deque[str] = deque(maxlen=EVENTS_MAX)
         """The latest events, for the report of a failure."""
-        self._appended: dict[tuple[int, int], tuple[Entry, int | None]] = {}
-        """Each entry and the term before it, by term and index."""
-        self._newest_by_term: dict[int, Entry] = {}
-        """The last entry that was first committed in each term."""
+        self._rules = SafetyRules(_fail)
         self._quorums: list[ConfState] = []
         """The memberships that had the newest committed entry on a quorum."""
 
     def check_leader(self, status: Status) -> None:
         """Check that a new leader is its term's only one, by durable votes."""
         member, term = status.id, status.term
-        if self.leaders.setdefault(term, member) != member:
-            other = self.leaders[term]
-            raise Violation("C-13", f"members {other} and {member} lead term {term}")
+        self._rules.check_leader(member, term)
         conf_state = status.conf_state
         if len(self.disks) == 1 or is_quorum(conf_state, {member}):
             return  # It reveals its vote to no other member.
@@ -85,47 +85,19 @@ class History:
             )
 
     def check_appended(self, member: int, entries: Sequence[Entry]) -> None:
-        """Check log matching (Raft paper, figure 3) for a batch that was just written."""
-        image = self.disks[member].live
-        previous_term = image.term(entries[0].index - 1)
-        for index, entry in enumerate(entries, entries[0].index):
-            if entry.index != index:
-                raise Violation("C-12", f"member {member} left a gap at entry {index}")
-            record = (entry, previous_term)
-            if self._appended.setdefault((entry.term, index), record) != record:
-                raise Violation(
-                    "C-12",
-                    f"member {member} has entry {index} of term {entry.term}, as "
-                    "another log had, but the logs differ up to that entry",
-                )
-            previous_term = entry.term
-        if self.leaders.get(entries[-1].term) == member:
-            self._check_complete(member, entries[-1].term)
-
-    def _check_complete(self, leader: int, term: int) -> None:
-        """Check that a leader appends after what was committed in earlier terms."""
-        image = self.disks[leader].live
-        for committed_in, entry in self._newest_by_term.items():
-            if committed_in < term and not image.has(entry):
-                raise Violation(
-                    "C-04",
-                    f"member {leader} appends as the leader of term {term}, but lacks "
-                    f"entry {entry.index}, which was committed in term {committed_in}",
-                )
+        """Check a batch that was just written."""
+        image, term = self.disks[member].live, entries[-1].term
+        self._rules.check_appended(member, entries, image.term(entries[0].index - 1))
+        # A leader may complete its log after its election, but before it appends.
+        if self._rules.leaders.get(term) == member:
+            self._rules.check_complete(member, term, image.has)
 
     def check_committed(self, status: Status, entries: Sequence[Entry]) -> None:
         """Check that all members commit the same entries, and only durable ones."""
         for entry in entries:
-            known = self.entries.get(entry.index)
-            if known is None:
+            if entry.index not in self._rules.committed:
                 self._check_proposal(entry)
-                self.entries[entry.index] = entry
-            elif known != entry:
-                raise Violation(
-                    "C-04",
-                    f"member {status.id} commits entry {entry.index} of term "
-                    f"{entry.term}, but another of term {known.term} was committed",
-                )
+            self._rules.check_committed(status.id, entry)
         newest = entries[-1]
         if newest.index > self.committed:
             self.events.append(
@@ -133,7 +105,9 @@ class History:
             )
             self._check_quorum(status, newest)
             self.committed = newest.index
-            self._newest_by_term[status.term] = newest
+            # Only the first report counts: in some protocols, a member can learn of
+            # a commit without learning its term.
+            self._rules.require_after(status.term, newest)
 
     def _check_proposal(self, entry: Entry) -> None:
         position = (entry.term, entry.index)
@@ -169,7 +143,7 @@ class History:
         """Check that a member's truncation left the committed entries on a quorum."""
         if not self._quorums:
             return
-        entry = self.entries[self.committed]
+        entry = self._rules.committed[self.committed]
         holders = self._members_with(lambda image: image.has(entry))
         if not any(is_quorum(conf, holders) for conf in self._quorums):
             raise Violation(
@@ -195,24 +169,21 @@ class History:
     def forget_lost_terms(self, member: int) -> None:
         """Forget the terms that a member led, and lost in a crash before it sent anything."""
         durable_term = self.disks[member].durable.hard_state.term
-        lost = {
-            t for t, id in self.leaders.items() if id == member and t > durable_term
-        }
-        for record in (self._appended, self.promised):
-            for term, index in [key for key in record if key[0] in lost]:
-                del record[term, index]
+        led = [term for term, id in self._rules.leaders.items() if id == member]
+        lost = {term for term in led if term > durable_term}
+        self._rules.forget_appended(lost)
+        for position in [key for key in self.promised if key[0] in lost]:
+            del self.promised[position]
 
     def _members_with(self, condition: Callable[[Image], bool]) -> set[int]:
         return {id for id, disk in self.disks.items() if condition(disk.durable)}
-
-
-def is_quorum(conf_state: ConfState, members: set[int]) -> bool:
-    """Return True for a majority of the voters, and of the outgoing ones if any."""
-    groups = (conf_state.voters, conf_state.voters_outgoing or conf_state.voters)
-    return all(2 * len(members.intersection(group)) > len(group) for group in groups)
 
 
 def members_of(conf_state: ConfState) -> tuple[set[int], set[int], set[int]]:
     """Return the voters, the outgoing voters and the learners, in no order."""
     voters, outgoing = set(conf_state.voters), set(conf_state.voters_outgoing)
     return voters, outgoing, set(conf_state.learners)
+
+
+def _fail(rule: Rule, problem: str) -> NoReturn:
+    raise Violation(CLAUSES[rule], problem)

@@ -9,13 +9,12 @@ import pytest
 
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore.types import Entry, Event
+from revstore_conformance.consensus.safety import SafetyRules
 from revstore_sim import final_checks
-from revstore_sim.checkers import LeaderCompleteness
 from revstore_sim.journal import Journal
 from revstore_sim.linearizability import Action, Operation
 from revstore_sim.profile import CALM
 from revstore_sim.requests import Requests
-from revstore_sim.scenarios.storage import StubStorage
 from revstore_sim.world import Violation, World
 
 
@@ -36,12 +35,34 @@ def test_leader_completeness(
     committed_in: list[int], leader_term: int, last: Entry, ok: bool
 ) -> None:
     """A leader needs an entry only if it was committed before the leader's term."""
-    checker, log = LeaderCompleteness(World(0, CALM)), StubStorage()
-    log.append([Entry(last.term, index + 1) for index in range(last.index)])
+    rules = SafetyRules(World(0, CALM).fail)
+    log = [Entry(last.term, index + 1) for index in range(last.index)]
     for term in committed_in:
-        checker.record_committed([Entry(2, 63)], term)
+        rules.require_after(term, Entry(2, 63))
     with nullcontext() if ok else pytest.raises(Violation, match="completeness"):
-        checker.check_leader("m1", log, leader_term)
+        rules.check_complete("m1", leader_term, log.__contains__)
+
+
+@pytest.mark.parametrize(
+    ("entries", "previous_term", "ok"),
+    [
+        ([Entry(2, 5, b"a"), Entry(2, 6)], 1, True),
+        ([Entry(2, 5, b"a")], None, True),
+        ([Entry(3, 5, b"b")], 2, True),
+        ([Entry(2, 5, b"b")], None, False),
+        ([Entry(2, 5, b"a")], 2, False),
+        ([Entry(2, 4), Entry(2, 5, b"a")], 1, False),
+        ([Entry(3, 5), Entry(3, 7)], 1, False),
+    ],
+)
+def test_log_matching(
+    entries: list[Entry], previous_term: int | None, ok: bool
+) -> None:
+    """An entry's term and index fix its data and the term before it, if that is known."""
+    rules = SafetyRules(World(0, CALM).fail)
+    rules.check_appended("m1", [Entry(2, 5, b"a")], 1)
+    with nullcontext() if ok else pytest.raises(Violation, match="log matching"):
+        rules.check_appended("m2", entries, previous_term)
 
 
 def test_repeated_write_is_detected() -> None:
