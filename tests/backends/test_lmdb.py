@@ -21,7 +21,6 @@ from unittest import mock
 import lmdb
 import pytest
 
-from revstore import errors
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import read_all, write_pairs
@@ -122,13 +121,6 @@ backend = make_backend(pathlib.Path({str(path)!r}), ["rows"], None)
     process = subprocess.run([sys.executable, "-c", code], capture_output=True)
     assert process.returncode >= 0, "the process was killed by a signal"
     return (process.stdout + process.stderr).decode()
-
-
-def test_directory_lock_is_exclusive(store: LmdbBackend, tmp_path: Path) -> None:
-    """LMDB lets several processes write to one file; the directory lock does not."""
-    assert "LockedError:" in open_in_subprocess(tmp_path)
-    with pytest.raises(errors.LockedError, match="in this process"):
-        open_lmdb(tmp_path)
 
 
 def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:

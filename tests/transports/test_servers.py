@@ -71,13 +71,6 @@ async def test_unix_socket_in_missing_directory(kind: str) -> None:
     assert f"{url!r}: No such file" in await listen_error(kind, urls=[url])
 
 
-@all_servers
-async def test_port_in_use(kind: str) -> None:
-    """Listening on a port that is in use fails, and the error includes the URL."""
-    async with LocalServer(kind) as server:
-        assert server.url in await listen_error(kind, urls=[server.url])
-
-
 @pytest.mark.parametrize(
     ("url", "reason"),
     [

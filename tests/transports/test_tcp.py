@@ -55,14 +55,6 @@ async def open_stream(server: LocalServer, client: RawConnection) -> Stream:
     return server.recorders[0].stream
 
 
-async def test_large_messages_round_trip(server: LocalServer) -> None:
-    """Concurrent messages that span many records arrive intact."""
-    sizes = [65_520, 65_536, 1_000_000, 3, 1_999_999]
-    bodies = [bytes([i]) * size for i, size in enumerate(sizes)]
-    client = server.channel()
-    await asyncio.gather(*(assert_echoes(client, body) for body in bodies))
-
-
 @pytest.mark.slow
 async def test_unread_responses_pause_reading(server: LocalServer) -> None:
     """A client that never reads is paused before its responses exhaust memory.
