@@ -5,17 +5,17 @@ from __future__ import annotations
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import backlog
-from revstore_archive.audit import Audit
-from revstore_archive.bases import Bases
+from revstore_archive.bases import BaseUploader
 from revstore_archive.clocks import Stopwatch
-from revstore_archive.journal import Journal
+from revstore_archive.commit_times import CommitTimes
+from revstore_archive.follower_check import FollowerCheck
 from revstore_archive.maintenance import Maintenance
 from revstore_archive.options import Options
 from revstore_archive.retention import Retention
-from revstore_archive.segments import Segments
+from revstore_archive.segments import SegmentUploader
 from revstore_archive.times import now_us
 from revstore_archive.worker import Worker
-from revstore_archive.writer_state import OpenBackup, WriterState
+from revstore_archive.writer_state import PendingBase, WriterState
 
 LOG = get_logger(__name__)
 
@@ -34,31 +34,33 @@ class Archiver(Listener):
         options.archive.bucket.prepare()
         self._feed = feed
         self._backlog = backlog.Backlog(feed.start)
-        self._journal = Journal(feed.directory, self._backlog)
+        self._commit_times = CommitTimes(feed.directory, self._backlog)
         # The log has what the last process held, and may not have uploaded.
         for page in backlog.pages(feed.recent(backlog.BYTES_MAX), feed.start):
             self.on_committed(page)
-        self._segments = segments = Segments(
+        self._segments = segments = SegmentUploader(
             options, feed, self._backlog, stopwatch, self._on_takeover
         )
         self._start_check = segments.takeover.start_check
-        self._bases = Bases(options, feed, stopwatch, self._current, segments.upload_to)
+        self._bases = BaseUploader(
+            options, feed, stopwatch, self._current, segments.upload_to
+        )
         retention = Retention(options, stopwatch)
         self._maintenance = Maintenance(options, self._bases, retention, self._current)
-        self._audit = Audit(options, feed, self._backlog)
+        self._follower_check = FollowerCheck(options, feed, self._backlog)
         self.workers = {
             "segments": Worker("archive", self._step_segments),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
             "maintenance": Worker(
                 "archive-maintenance", self._step_maintenance, slowness=6
             ),
-            "times": Worker("archive-times", self._step_journal),
-            "audit": Worker("archive-audit", self._step_audit),
+            "times": Worker("archive-times", self._step_commit_times),
+            "audit": Worker("archive-audit", self._step_follower_check),
         }
         for worker in self.workers.values():
             worker.start()
 
-    def _on_takeover(self, state: WriterState, first: OpenBackup | None) -> None:
+    def _on_takeover(self, state: WriterState, first: PendingBase | None) -> None:
         if first is not None:
             self._bases.begin_span(state, first)
         self.workers["bases"].wake()
@@ -79,13 +81,13 @@ class Archiver(Listener):
     def _step_maintenance(self, is_draining: bool) -> bool:
         return self._maintenance.step()
 
-    def _step_journal(self, is_draining: bool) -> bool:
-        self._journal.save()
+    def _step_commit_times(self, is_draining: bool) -> bool:
+        self._commit_times.save()
         return False
 
-    def _step_audit(self, is_draining: bool) -> bool:
+    def _step_follower_check(self, is_draining: bool) -> bool:
         self._start_check.run_on_follower()
-        return self._audit.step(is_draining)
+        return self._follower_check.step(is_draining)
 
     def is_ready(self) -> bool:
         check = self._start_check
@@ -94,7 +96,7 @@ class Archiver(Listener):
     def on_committed(self, batch: CommittedBatch) -> None:
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
-        for part in self._journal.recall(batch):
+        for part in self._commit_times.restore_times(batch):
             self._backlog.add(part)
 
     def needed_index(self) -> int:
@@ -103,11 +105,11 @@ class Archiver(Listener):
     def _lag_s(self) -> float:
         segments = self._segments
         state = segments.writer_state
-        unproved_us = state.unproved_since_us if state else segments.seeking_since_us
+        unproved_us = state.unchecked_since_us if state else segments.unchecked_since_us
         times_us = (self._backlog.waiting_since_us, unproved_us)
         since_us = min(filter(None, times_us), default=None)
         if not self._feed.is_leader():
-            since_us = self._audit.missing_since_us
+            since_us = self._follower_check.missing_since_us
         if since_us is None:
             return 0.0
         return max(now_us() - since_us, 1) / 1e6
@@ -124,7 +126,7 @@ class Archiver(Listener):
         segments = self._segments
         state = segments.writer_state
         last, base = (state.tail.header, state.base) if state else (None, None)
-        proved = last if state and state.unproved_since_us is None else None
+        proved = last if state and state.unchecked_since_us is None else None
         # Until this process has uploaded, the last entry's time is the best estimate.
         uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
@@ -150,11 +152,11 @@ class Archiver(Listener):
             "failures_total": (
                 "Failed attempts.",
                 sum(worker.failures for worker in self.workers.values())
-                + self._audit.misses,
+                + self._follower_check.misses,
             ),
             "gaps_total": (
                 "Gaps and holes that this process has found.",
-                segments.takeover.gaps + self._maintenance.holes,
+                segments.takeover.gaps + self._maintenance.damage_count,
             ),
         }
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
@@ -170,14 +172,14 @@ class Archiver(Listener):
             return False
         state = self._current()
         has_failed = self._lasting_failures() > self._failures_at_drain
-        return state is None or state.unproved_since_us is None or has_failed
+        return state is None or state.unchecked_since_us is None or has_failed
 
     def close(self) -> None:
         self._is_closed = True
         for worker in self.workers.values():
             worker.close()
-        self._segments.receipt.close()
-        self._journal.close()
+        self._segments.uploads.close()
+        self._commit_times.close()
         if self._start_check.is_behind:
             return
         if self._lag_s() or (

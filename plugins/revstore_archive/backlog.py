@@ -22,13 +22,13 @@ from revstore_archive.objects import (
 from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
-HELD_BYTES_MAX = 4 << 20
-"""The limit for ``Backlog.held_after``; each upload looks at all that is held."""
+KEPT_BYTES_MAX = 4 << 20
+"""The limit for ``Backlog.keep_after``; each upload looks at all that is held."""
 ENTRY_OVERHEAD_BYTES = 200
 """As in ``Feed.recent``, so that a restart reads everything that was held."""
 BATCH_OVERHEAD_BYTES = 400
 PAGE_BYTES = 1 << 20
-UNKNOWN = 0
+UNKNOWN_REVISION = 0
 """The revision after a batch that was read from the log."""
 
 
@@ -55,7 +55,7 @@ class Backlog:
         self.end = start
         self.shared_revision = start.revision
         """Later revisions are this leader's own writes, which it has not uploaded."""
-        self.held_after: int | None = None
+        self.keep_after: int | None = None
         """If set, the entries after this one stay although they are archived."""
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
@@ -82,7 +82,7 @@ class Backlog:
 
     def _drop_oldest(self) -> None:
         batch, size = self._batches.popleft()
-        self._start = None if batch.end.revision == UNKNOWN else batch.end
+        self._start = None if batch.end.revision == UNKNOWN_REVISION else batch.end
         self.start_index = batch.end.index
         self.size_bytes -= size
         dropped = filter(is_request, reversed(batch.entries))
@@ -93,9 +93,9 @@ class Backlog:
         with self._lock:
             if index < self.start_index:
                 return
-            self._drop_before(index if self.held_after is None else self.held_after)
-            if self.size_bytes > HELD_BYTES_MAX:
-                self.held_after = None
+            self._drop_before(index if self.keep_after is None else self.keep_after)
+            if self.size_bytes > KEPT_BYTES_MAX:
+                self.keep_after = None
                 self._drop_before(index)
             times = (_first_request_time(batch, index) for batch, _ in self._batches)
             self.waiting_since_us = next(filter(None, times), None)
@@ -126,7 +126,7 @@ class Backlog:
         for batch, size in batches:
             if (count := batch.end.index - index) <= 0:
                 continue
-            if bytes_max <= 0 and end.revision != UNKNOWN:
+            if bytes_max <= 0 and end.revision != UNKNOWN_REVISION:
                 break
             skip, done = max(len(batch.entries) - count, 0), len(entries)
             late += range(done, done + batch.late_count - skip)
@@ -171,7 +171,9 @@ class Backlog:
             if not self.start_index < end.index <= self.end.index:
                 return end == self._start
             batches = [batch for batch, _ in self._batches]
-        ends = (batch.end for batch in batches if batch.end.revision != UNKNOWN)
+        ends = (
+            batch.end for batch in batches if batch.end.revision != UNKNOWN_REVISION
+        )
         if any(each.index == end.index and each != end for each in ends):
             return False
         first = min(header.first_index, end.index)
@@ -188,7 +190,7 @@ def pages(entries: Sequence[Entry], end: LogPosition) -> Iterator[CommittedBatch
         size += len(entry.data) + ENTRY_OVERHEAD_BYTES
         if size >= PAGE_BYTES or stop == len(entries):
             page = entries[start:stop]
-            position = LogPosition(entry.index, entry.term, UNKNOWN)
+            position = LogPosition(entry.index, entry.term, UNKNOWN_REVISION)
             position = end if stop == len(entries) else position
             yield CommittedBatch(page, [time_us] * len(page), position, len(page))
             start, size = stop, 0

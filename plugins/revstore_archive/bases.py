@@ -17,7 +17,7 @@ from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
 from revstore_archive.options import Options
 from revstore_archive.retry import with_retries
-from revstore_archive.writer_state import OpenBackup, WriterState, open_backup
+from revstore_archive.writer_state import PendingBase, WriterState, open_base
 
 LOG = get_logger(__name__)
 
@@ -33,7 +33,7 @@ class _WriterStoppedError(Exception):
     """Abandons an upload. It is no failure, so a close still waits for the next base."""
 
 
-class Bases:
+class BaseUploader:
     """Keeps the span that this member writes supplied with base backups."""
 
     def __init__(
@@ -51,7 +51,7 @@ class Bases:
         self._stopwatch = stopwatch
         self._current = current
         self._upload_to = upload_to
-        self._first: deque[tuple[WriterState, Tail, OpenBackup]] = deque()
+        self._first: deque[tuple[WriterState, Tail, PendingBase]] = deque()
         self._not_before, self._delay_s = -inf, 0.0
         self._uploaded: BaseHeader | None = None
         self._without_base: WriterState | None = None
@@ -62,7 +62,7 @@ class Bases:
         self.abandoned = 0
         """The number of uploads that may have left parts behind."""
 
-    def begin_span(self, state: WriterState, backup: OpenBackup) -> None:
+    def begin_span(self, state: WriterState, backup: PendingBase) -> None:
         """Take a new span's first base; called on another thread."""
         self._first.append((state, state.tail, backup))
 
@@ -77,7 +77,7 @@ class Bases:
             return True
         if state is None:
             return False
-        is_proved = state.base is not None and state.unproved_since_us is None
+        is_proved = state.base is not None and state.unchecked_since_us is None
         if is_proved and state.base is self._uploaded:
             self._not_before, self._delay_s = -inf, 0
         if state.base is None and state is not self._without_base:
@@ -85,13 +85,13 @@ class Bases:
                 state.base = bases[-1]
                 return True
             self._without_base = state
-        if state.base is None or state.base is state.broken:
+        if state.base is None or state.base is state.broken_base:
             is_due = not state.is_overtaken
         else:  # A periodic base can wait for the next start.
             is_due = not self.is_closing and self._is_due(state.tail, state.base)
         if not is_due or native.monotonic() < self._not_before:
             return False
-        tail, backup = state.tail, open_backup(self._feed)
+        tail, backup = state.tail, open_base(self._feed)
         with closing(backup.stream), suppress(_WriterStoppedError):
             self._upload(state, tail, backup)
         return True
@@ -107,12 +107,14 @@ class Bases:
         logged_bytes = header.logged_bytes - newest.logged_bytes
         return age_s >= self._options.base_interval_s or logged_bytes >= bytes_max
 
-    def _upload(self, state: WriterState, tail: Tail, backup: OpenBackup) -> None:
+    def _upload(self, state: WriterState, tail: Tail, backup: PendingBase) -> None:
         """Upload a backup that is at least as new as ``tail``."""
         stream, span = backup.stream, tail.span
         if stream.position.index < tail.header.end.index:
             raise Unavailable("the member could not flush its data")
-        time_us = max(backup.time_us, self._cover(state, stream.position.index))
+        time_us = max(
+            backup.time_us, self._upload_segments_to(state, stream.position.index)
+        )
         self.uploading = base_id = catalog.new_base_id(stream.position.index)
         self._uploaded = None
         sizes: list[int] = []
@@ -149,7 +151,7 @@ class Bases:
             bytes=header.size_bytes,
         )
 
-    def _cover(self, state: WriterState, index: int) -> int:
+    def _upload_segments_to(self, state: WriterState, index: int) -> int:
         """Upload the segments up to a base, and return its last entry's time, or 0.
 
         Only segments are written conditionally, so only they show that no copy of the

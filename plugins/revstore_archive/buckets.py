@@ -74,7 +74,7 @@ class Bucket(ABC):
     def prepare(self) -> None:  # noqa: B027 - most buckets need nothing
         """Raise ConfigError if this process cannot make requests."""
 
-    def proved_folders(self) -> list[str]:
+    def verified_folders(self) -> list[str]:
         """Return the top folders, from a listing that is known to be complete."""
         return self.folders("")
 

@@ -23,7 +23,12 @@ from revstore_archive.objects import (
     SegmentHeader,
     numbered,
 )
-from revstore_archive.pieces import NUMBER, Piece, list_pieces, single
+from revstore_archive.segment_files import (
+    NUMBER,
+    SegmentFile,
+    list_segment_files,
+    single,
+)
 from revstore_archive.times import format_time, now_us, parse_time
 
 _TIMELINE = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8}")
@@ -68,7 +73,7 @@ class Span(NamedTuple):
     last: SegmentHeader | None
     is_end_intact: bool
     problems: list[str]
-    timed: range = range(sys.maxsize)
+    time_indexes: range = range(sys.maxsize)
     """A restore to a time ends at one of these indexes."""
     warning: str = ""
 
@@ -128,7 +133,7 @@ def timeline_names(archive: Archive, folder: str = "") -> list[str]:
 def is_empty(archive: Archive) -> bool:
     """Return whether there is proof that the archive has no timeline. It may write."""
     return not timeline_names(archive) and not any(
-        map(_TIMELINE.fullmatch, archive.bucket.proved_folders())
+        map(_TIMELINE.fullmatch, archive.bucket.verified_folders())
     )
 
 
@@ -245,13 +250,13 @@ def read_timeline(archive: Archive, timeline: str) -> list[Span]:
     for name in span_names(archive, timeline):
         problems: list[str] = []
         number, header, is_intact = _find_last(archive, name, problems)
-        bases = read_bases(archive, name, problems) or _inherited(archive, name)
+        bases = read_bases(archive, name, problems) or _parent_as_base(archive, name)
         if number >= 0 or bases or problems:
             spans.append(Span(name, bases, number, header, is_intact, problems))
     return spans
 
 
-def _inherited(archive: Archive, span: str) -> list[BaseHeader]:
+def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     """Return a base without an ID for a span that starts with its parent's state."""
     if span != span_name(span.partition("/")[0], 1):
         return []
@@ -282,21 +287,25 @@ def _look_for_last(
     archive: Archive, span: str, problems: list[str]
 ) -> tuple[int, SegmentHeader | None, bool]:
     head = max([read_head(archive, span, problems), *read_marks(archive, span)])
-    last = max([head, *(piece.last for piece in list_pieces(archive, span, head + 1))])
+    last = max(
+        [head, *(file.last for file in list_segment_files(archive, span, head + 1))]
+    )
     # Unlike an empty listing, "not found" cannot be a proxy's page in disguise.
     for _ in range(SEGMENTS_PER_HEAD):
         if archive.bucket.get(f"{span}/{single(last + 1).path}") is None:
             break
         last += 1
-    pieces: list[Piece] = [single(last)] if last >= 0 else []
-    while pieces:
-        piece = pieces.pop()
+    files: list[SegmentFile] = [single(last)] if last >= 0 else []
+    while files:
+        file = files.pop()
         try:
-            header = archive.header(f"{span}/{piece.path}", SegmentHeader)
-            return last, header, piece == single(last)
+            header = archive.header(f"{span}/{file.path}", SegmentHeader)
+            return last, header, file == single(last)
         except DamagedObjectError as exc:
             problems.append(str(exc))
-            if piece == single(last):
-                earlier = (p for p in list_pieces(archive, span) if p.last <= last)
-                pieces = sorted({*earlier} - {piece}, key=lambda each: each.last)
+            if file == single(last):
+                earlier = (
+                    p for p in list_segment_files(archive, span) if p.last <= last
+                )
+                files = sorted({*earlier} - {file}, key=lambda each: each.last)
     return last, None, False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from revstore_archive.objects import Archive, BaseHeader, numbered
-from revstore_archive.pieces import Piece, cover, list_merged
+from revstore_archive.segment_files import SegmentFile, cover, list_merged
 
 CHECK_BYTES = 16 << 20
 OBJECT_BYTES = 64 << 10
@@ -23,7 +23,7 @@ class Chain:
         """The check that has last read each path."""
         self._checks = 0
 
-    def pieces(self, last: int) -> list[Piece]:
+    def files(self, last: int) -> list[SegmentFile]:
         return list(cover(self.merged, self.base.first_segment, last))
 
     def reload(self) -> bool:
@@ -45,7 +45,7 @@ class Chain:
         archive.header(f"{self.span}/bases/{base.id}", BaseHeader)
         parts = [f"parts/{base.id}/{numbered(n)}" for n in range(base.parts)]
         # The parts have one key, so one of them goes ahead of the segments.
-        paths = [*parts[:1], *(piece.path for piece in self.pieces(last)), *parts[1:]]
+        paths = [*parts[:1], *(file.path for file in self.files(last)), *parts[1:]]
         listed = archive.bucket.stat(self.span, paths)
         found = {path: stat.version for path, stat in listed.items()}
         self._versions = known = {p: self._versions.get(p, v) for p, v in found.items()}

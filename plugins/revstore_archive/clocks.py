@@ -114,7 +114,9 @@ def _between(
             if base.position.index < end_index
         ]
         if bases or end is None:
-            cut.append(span._replace(bases=bases, timed=range(first_index, end_index)))
+            cut.append(
+                span._replace(bases=bases, time_indexes=range(first_index, end_index))
+            )
     times_us = [base.time_us for span in cut for base in span.bases]
     # The moment of a step is an estimate; a base proves that the clock got further.
     if end and time_us > max([end.from_us - 1, *times_us]):

@@ -152,7 +152,7 @@ class CloudBucket(Bucket):
     def folders(self, folder: str) -> list[str]:
         return self._children(folder)[0]
 
-    def proved_folders(self) -> list[str]:
+    def verified_folders(self) -> list[str]:
         folders, objects = self._children("")
         if PROBE not in objects:
             self.put(PROBE, b"")

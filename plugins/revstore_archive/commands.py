@@ -14,12 +14,12 @@ from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore.interfaces.plugin_tools import format_seconds, split_url, sync_file
 from revstore_archive.catalog import Moment
-from revstore_archive.deployments import rivalries
+from revstore_archive.deployments import deployment_warnings
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.retry import status_logger
-from revstore_archive.selection import ambiguities, owners, read_spans
+from revstore_archive.selection import ambiguities, deployments_of, read_spans
 from revstore_archive.times import format_time, now_us
 
 _COLUMNS = (
@@ -65,7 +65,9 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
     for span in spans:
         problems += span.problems
         ranges += list_ranges(source, span, problems)
-    tokens = {name: owner.token for name, owner in owners(spans).items() if owner}
+    tokens = {
+        name: owner.token for name, owner in deployments_of(spans).items() if owner
+    }
     rows = [
         (
             r.timeline,
@@ -80,7 +82,9 @@ def list_command(tools: CommandTools, url: str, timeline: str, as_json: bool) ->
     document = [dict(zip(keys, row, strict=True)) for row in rows]
     lines = [*tools.table(_COLUMNS, rows), *_gaps(ranges), _newest(ranges)]
     tools.result(as_json, document, lines)
-    tools.warn(*dict.fromkeys(problems), *ambiguities(spans), *rivalries(spans))
+    tools.warn(
+        *dict.fromkeys(problems), *ambiguities(spans), *deployment_warnings(spans)
+    )
 
 
 def _reporter(tools: CommandTools) -> Callable[[str], None]:
@@ -144,7 +148,7 @@ def verify(
                     newest = f"the newest moment that can be restored is {reached}"
                 if hashes is not None:
                     click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
-    tools.warn(*ambiguities(spans), *rivalries(spans))
+    tools.warn(*ambiguities(spans), *deployment_warnings(spans))
     if not problems and newest == _NOTHING:
         raise StorageError("every base backup has expired meanwhile; verify again")
     if problems:

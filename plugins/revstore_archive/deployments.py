@@ -26,7 +26,7 @@ from revstore_archive.catalog import Span, Tail
 from revstore_archive.objects import Archive, DamagedObjectError, SegmentHeader
 from revstore_archive.options import Target
 from revstore_archive.reader import SpanReader
-from revstore_archive.selection import choices, has_target, owners, reaches
+from revstore_archive.selection import choices, deployments_of, has_target, reaches
 
 CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
 """Part of a member's record in a base backup."""
@@ -48,7 +48,7 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
     return is_joiner and has_owner and not feed.has_moved()
 
 
-def owner_after(feed: Feed, previous: SegmentHeader | None) -> Deployment:
+def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployment:
     """Return the deployment that a member records in the segment after another."""
     owner = previous.deployment if previous else None
     if owner is None or owner.token == feed.deployment.token:
@@ -67,7 +67,7 @@ def spans_for(
         ConfigError: any of several stores may be the one that is meant.
         StorageError: the bucket cannot be read.
     """
-    if not any(owners(spans).values()):
+    if not any(deployments_of(spans).values()):
         return spans
     problem = SEVERAL
     if deployment is not None:
@@ -88,13 +88,13 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
     """Return the spans that are not known to be another deployment's."""
     if deployment.token == DEFAULT_TOKEN:
         return spans  # A restart needs no token, so the flag may have been removed.
-    by_timeline = owners(spans)
+    by_timeline = deployments_of(spans)
     return [
         span
         for span in spans
         if (owner := by_timeline[span.timeline]) is None
         or owner.token == deployment.token
-        or is_in_place(owner, deployment)
+        or shares_peer_url(owner, deployment)
     ]
 
 
@@ -122,14 +122,16 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     return set(tokens) if len(set(tokens.values())) == 1 else set()
 
 
-def rivalries(spans: list[Span]) -> list[str]:
+def deployment_warnings(spans: list[Span]) -> list[str]:
     """Return a warning if a restore would have to name its deployment or timeline."""
     return [SEVERAL] if len(_rivals(spans)) > 1 else []
 
 
 def other_deployments(spans: list[Span], chosen: str) -> str:
     """Return a warning if a restored timeline may not be the one that was meant."""
-    recorded = {name: owner.token for name, owner in owners(spans).items() if owner}
+    recorded = {
+        name: owner.token for name, owner in deployments_of(spans).items() if owner
+    }
     others = {
         n: token for n, token in recorded.items() if token != recorded.get(chosen)
     }
@@ -151,7 +153,7 @@ def _own_timelines(
     archive: Archive, spans: list[Span], deployment: Deployment
 ) -> Iterator[set[str]]:
     """Yield the timelines with a deployment's token, and then those at its URLs."""
-    by_timeline = owners(spans)
+    by_timeline = deployments_of(spans)
     recorded = {name: owner for name, owner in by_timeline.items() if owner}
     unrecorded = by_timeline.keys() - recorded.keys()
 
@@ -168,11 +170,13 @@ def _own_timelines(
     if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
         # After a downgrade, a deployment's newest segments record nothing.
         yield own | unrecorded_after(max(own))
-    in_place = {n for n, owner in recorded.items() if is_in_place(owner, deployment)}
+    in_place = {
+        n for n, owner in recorded.items() if shares_peer_url(owner, deployment)
+    }
     yield in_place | unrecorded_after("")
 
 
-def is_in_place(first: Deployment, second: Deployment) -> bool:
+def shares_peer_url(first: Deployment, second: Deployment) -> bool:
     """Two deployments with the same peer URL cannot have run side by side.
 
     The default URL is no such place, because every machine has it.
@@ -248,7 +252,7 @@ def _check_one_deployment(
 
 def _has_unrecorded_rival(archive: Archive, spans: list[Span]) -> bool:
     """Return whether the newest timeline without an owner ran at other URLs."""
-    by_timeline = owners(spans)
+    by_timeline = deployments_of(spans)
     recorded = [owner for owner in by_timeline.values() if owner]
     unrecorded = [s for s in spans if s.bases and not by_timeline[s.timeline]]
     if not (recorded and unrecorded):
@@ -287,4 +291,4 @@ def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
     assert old.deployment is not None
     assert new.deployment is not None
     is_same_store = bool(old.store_ids & new.store_ids)
-    return is_same_store and is_in_place(old.deployment, new.deployment)
+    return is_same_store and shares_peer_url(old.deployment, new.deployment)

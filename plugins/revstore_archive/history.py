@@ -14,7 +14,7 @@ from revstore_archive.catalog import Span, has_expired
 from revstore_archive.clocks import resolve_time
 from revstore_archive.deployments import other_deployments, spans_for
 from revstore_archive.downloads import Downloads
-from revstore_archive.lineage import families
+from revstore_archive.families import families
 from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
 from revstore_archive.reader import Progress, SpanReader
@@ -108,10 +108,10 @@ class ArchivedHistory(History):
                     yield span, base
 
     def _replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
-        problems, has_hole = list(self._span.problems), False
+        problems, has_broken_log = list(self._span.problems), False
         errors: list[ConfigError] = []
         for span, base in self._starts():
-            if has_hole and base.position.revision != self._target.revision:
+            if has_broken_log and base.position.revision != self._target.revision:
                 continue  # An older base needs the same segments, and more.
             reader, is_loaded = SpanReader(self._archive, span, base), False
             try:
@@ -125,12 +125,12 @@ class ArchivedHistory(History):
                 errors += [exc] if isinstance(exc, ConfigError) else []
                 # Up to the last intact entry's time, the next segment adds nothing.
                 if not is_loaded or self._target.time_us != reader.moment.time_us:
-                    has_hole |= is_loaded
+                    has_broken_log |= is_loaded
                     continue
             if self._is_reached(reader):
                 problems += reader.problems
                 return self._finish(span, base, reader, [*dict.fromkeys(problems)])
-            has_hole = True
+            has_broken_log = True
         if errors:
             raise errors[0]
         if not self._span.has_base:
@@ -161,8 +161,8 @@ class ArchivedHistory(History):
                 f"revision {revision} comes from a base backup, so its leases, users and "
                 f"compactions are those of {format_time(base.time_us)}"
             )
-        if time_us is not None and reader.doubt:
-            earliest, latest = map(format_time, reader.doubt)
+        if time_us is not None and reader.uncertain_between:
+            earliest, latest = map(format_time, reader.uncertain_between)
             warnings.append(
                 f"the time of the changes after revision {position.revision} is "
                 f"uncertain: the first was made between {earliest} and {latest}, so the "
@@ -199,7 +199,7 @@ class ArchivedHistory(History):
         revision, time_us, _ = self._target
         if revision is not None:
             return position.revision >= revision
-        timed = self._span.timed
+        timed = self._span.time_indexes
         if time_us is None or position.index < timed.start:
             return False
         return next_time_us > time_us or position.index + 1 >= timed.stop

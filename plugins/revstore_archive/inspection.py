@@ -16,8 +16,13 @@ from revstore_archive.objects import (
     DamagedObjectError,
     SegmentHeader,
 )
-from revstore_archive.pieces import Piece, cover, list_pieces, single
 from revstore_archive.reader import SpanReader
+from revstore_archive.segment_files import (
+    SegmentFile,
+    cover,
+    list_segment_files,
+    single,
+)
 
 
 class Range(NamedTuple):
@@ -30,7 +35,7 @@ class Range(NamedTuple):
     family: str
 
 
-class Verdict(NamedTuple):
+class VerifyResult(NamedTuple):
     """The result of restoring one base, and the segments up to the next one."""
 
     reached: Moment | None
@@ -40,7 +45,7 @@ class Verdict(NamedTuple):
 
 def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range]:
     """Return a span's ranges, judging by the objects' names. Raises: StorageError."""
-    stored = list_pieces(archive, span.name)
+    stored = list_segment_files(archive, span.name)
     ranges: list[Range] = []
     missing, family = -1, span.last.origin.family if span.last else ""
     for base in span.bases:
@@ -52,15 +57,15 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
         start = Moment(base.position, base.time_us)
         if base.first_segment > missing:
             needed = cover(stored, base.first_segment, span.last_number)
-            pieces = list(takewhile(stored.__contains__, needed))
-            missing = pieces[-1].last + 1 if pieces else base.first_segment
+            files = list(takewhile(stored.__contains__, needed))
+            missing = files[-1].last + 1 if files else base.first_segment
             if missing <= span.last_number:
                 if has_expired(archive, span.name, base):
                     missing = -1
                     continue
                 name = f"{span.name}/{single(missing).path}"
                 problems.append(str(archive.damaged(name, "is missing")))
-            end = _last_moment(archive, span, pieces, problems) or start
+            end = _last_moment(archive, span, files, problems) or start
             ranges.append(Range(span.timeline, start, end, 0, family))
         last = max(ranges[-1].last, start, key=lambda moment: moment.position.index)
         bases = ranges[-1].bases + bool(base.id)
@@ -71,13 +76,13 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
 
 
 def _last_moment(
-    archive: Archive, span: Span, pieces: list[Piece], problems: list[str]
+    archive: Archive, span: Span, files: list[SegmentFile], problems: list[str]
 ) -> Moment | None:
-    for piece in reversed(pieces):
+    for file in reversed(files):
         header = span.last
         try:
-            if not (header and span.is_end_intact and piece.last >= span.last_number):
-                header = archive.header(f"{span.name}/{piece.path}", SegmentHeader)
+            if not (header and span.is_end_intact and file.last >= span.last_number):
+                header = archive.header(f"{span.name}/{file.path}", SegmentHeader)
             return Moment(header.end, header.time_us)
         except DamagedObjectError as exc:
             problems.append(str(exc))
@@ -86,11 +91,11 @@ def _last_moment(
 
 def verify_span(
     archive: Archive, span: Span, replayer: Replayer, scratch: Path
-) -> Iterator[Verdict]:
+) -> Iterator[VerifyResult]:
     """Restore each base, and replay it up to the next one.
 
     Both states must have the hashes that the member computed from its own data.
-    A base that expires meanwhile gets no verdict.
+    A base that expires meanwhile gets no result.
 
     Raises:
         ConfigError, StorageError: the key is wrong, or the bucket cannot be read.
@@ -100,17 +105,19 @@ def verify_span(
         try:
             reader.load(replayer, scratch, lambda size: None)
             _compare(span, replayer.hashes(), base)
-            verdict = _verify_replay(span, reader, replayer, following)
+            result = _verify_replay(span, reader, replayer, following)
         except CorruptionError as exc:
-            verdict = Verdict(None, None, str(exc))
-        if not (verdict.problem and has_expired(archive, span.name, base)):
-            yield verdict
-            yield from (Verdict(None, None, problem) for problem in reader.problems)
+            result = VerifyResult(None, None, str(exc))
+        if not (result.problem and has_expired(archive, span.name, base)):
+            yield result
+            yield from (
+                VerifyResult(None, None, problem) for problem in reader.problems
+            )
 
 
 def _verify_replay(
     span: Span, reader: SpanReader, replayer: Replayer, following: BaseHeader | None
-) -> Verdict:
+) -> VerifyResult:
     end = following.position.index if following else None
     try:
         reader.replay(replayer, lambda at, _: at.index == end)
@@ -118,8 +125,8 @@ def _verify_replay(
         if following and reader.moment.position.index == end:
             _compare(span, hashes, following)
     except DamagedObjectError as exc:
-        return Verdict(reader.moment, None, str(exc))
-    return Verdict(reader.moment, hashes)
+        return VerifyResult(reader.moment, None, str(exc))
+    return VerifyResult(reader.moment, hashes)
 
 
 def _compare(span: Span, hashes: StateHashes, base: BaseHeader) -> None:

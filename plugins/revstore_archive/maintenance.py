@@ -11,13 +11,13 @@ from math import inf
 from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
-from revstore_archive.bases import Bases
+from revstore_archive.bases import BaseUploader
 from revstore_archive.chain import Chain
 from revstore_archive.merging import Merger
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Options
-from revstore_archive.pieces import single
 from revstore_archive.retention import Retention, delete_unfinished
+from revstore_archive.segment_files import single
 from revstore_archive.times import now_us
 from revstore_archive.writer_state import WriterState
 
@@ -32,7 +32,7 @@ class Maintenance:
     def __init__(
         self,
         options: Options,
-        bases: Bases,
+        bases: BaseUploader,
         retention: Retention,
         current: Callable[[], WriterState | None],
     ) -> None:
@@ -48,7 +48,7 @@ class Maintenance:
         """No merge is due before the head has moved from here."""
         self._is_new_chain = False
         self._swept: tuple[WriterState, int] | None = None
-        self.holes = 0
+        self.damage_count = 0
         self.checked_us = 0
 
     def step(self) -> bool:
@@ -62,7 +62,7 @@ class Maintenance:
             self._clean_up(
                 lambda: delete_unfinished(archive, span, lambda: bases.uploading)
             )
-        if (base := state.base) is None or base is state.broken:
+        if (base := state.base) is None or base is state.broken_base:
             return False
         chain = self._chain
         try:
@@ -81,7 +81,7 @@ class Maintenance:
             if is_due and not self._check(state, chain):
                 return False
         except BaseException:
-            state.unproved_since_us = state.unproved_since_us or now_us()
+            state.unchecked_since_us = state.unchecked_since_us or now_us()
             raise
         if is_due:
             self._clean_up(lambda: self._tidy(chain))
@@ -95,29 +95,29 @@ class Maintenance:
                 break
             except (ConfigError, DamagedObjectError) as exc:
                 if not chain.reload():
-                    self._on_hole(state, chain, exc)
+                    self._on_damage(state, chain, exc)
                     return False
-        if state.broken is not None:
+        if state.broken_base is not None:
             LOG.warn(
                 "the archive restores again, from a new base backup", span=chain.span
             )
         self._check_at = native.monotonic() + self._options.check_interval_s
         self.checked_us = now_us()
-        state.broken = state.unproved_since_us = None
+        state.broken_base = state.unchecked_since_us = None
         return True
 
-    def _on_hole(self, state: WriterState, chain: Chain, problem: Exception) -> None:
-        since_us = state.unproved_since_us or now_us()
-        state.unproved_since_us = min(since_us, chain.base.time_us)
+    def _on_damage(self, state: WriterState, chain: Chain, problem: Exception) -> None:
+        since_us = state.unchecked_since_us or now_us()
+        state.unchecked_since_us = min(since_us, chain.base.time_us)
         if catalog.is_overtaken(chain.archive, chain.span, state.tail.number + 1):
             state.is_overtaken = True
         else:
-            self.holes += 1
+            self.damage_count += 1
             LOG.warn(
                 "the archive cannot be restored; taking a new base backup",
                 reason=f"{problem}",
             )
-        state.broken = chain.base
+        state.broken_base = chain.base
 
     def _merge(self, state: WriterState, chain: Chain) -> bool:
         if (head := state.head) == self._merged_to:
@@ -128,7 +128,7 @@ class Maintenance:
                 return False
         except (ConfigError, DamagedObjectError) as exc:
             if not chain.reload():
-                self._on_hole(state, chain, exc)
+                self._on_damage(state, chain, exc)
             return False
         self._merged_to = -1
         self._clean_up(self._merger.delete_replaced)

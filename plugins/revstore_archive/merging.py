@@ -25,7 +25,12 @@ from revstore_archive.objects import (
     SegmentHeader,
     without_tokens,
 )
-from revstore_archive.pieces import Piece, Segment, list_singles, read_piece
+from revstore_archive.segment_files import (
+    Segment,
+    SegmentFile,
+    list_singles,
+    read_segment_file,
+)
 
 FAN_IN = 60
 """The most objects in one merge. The first level needs half as many to be worth it."""
@@ -38,8 +43,8 @@ class Merger:
 
     def __init__(self, chain: Chain) -> None:
         self._chain = chain
-        self._replaced: dict[Piece, list[Piece]] = {}
-        """The objects to delete, by the piece that has their entries; oldest first."""
+        self._replaced: dict[SegmentFile, list[SegmentFile]] = {}
+        """The objects to delete, by the file that has their entries; oldest first."""
 
     def find_leftovers(self) -> None:
         """Note the objects that an interrupted merge has not deleted."""
@@ -48,28 +53,28 @@ class Merger:
             return
         singles = list_singles(chain.archive, chain.span, min(chain.merged).first)
         stored = [*singles, *chain.merged]
-        for piece in chain.pieces(max(piece.last for piece in chain.merged)):
-            if piece in chain.merged and (
-                found := list(filter(piece.contains, stored))
-            ):
-                self._replaced[piece] = found
+        for file in chain.files(max(file.last for file in chain.merged)):
+            if file in chain.merged and (found := list(filter(file.contains, stored))):
+                self._replaced[file] = found
 
     def merge(self, head: int) -> bool:
         """Try one merge; return False if none is due."""
         chain = self._chain
-        if not (group := next(self._groups(chain.pieces(head - 1)), None)):
+        if not (group := next(self._groups(chain.files(head - 1)), None)):
             return False
         segments: list[Segment] = []
         total = 0
-        reads = prefetch(lambda p: read_piece(chain.archive, chain.span, p), group)
-        for piece, segment in zip(group, reads, strict=True):
+        reads = prefetch(
+            lambda p: read_segment_file(chain.archive, chain.span, p), group
+        )
+        for file, segment in zip(group, reads, strict=True):
             segments.append(segment)
             requests = segment[1].requests
             size = sum(map(len, requests)) + ENTRY_BYTES * len(requests)
-            chain.sizes[piece.path] = size = max(size, chain.sizes.get(piece.path, 0))
+            chain.sizes[file.path] = size = max(size, chain.sizes.get(file.path, 0))
             if (total := total + size) > MERGED_BYTES:
                 return True  # With the true sizes, the next attempt chooses better.
-        merged = Piece(group[0].first, group[-1].last)
+        merged = SegmentFile(group[0].first, group[-1].last)
         header, body = self._join(segments)
         name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
         chain.archive.write(name, header, data)
@@ -78,28 +83,30 @@ class Merger:
         self._replaced[merged] = group
         return True
 
-    def _groups(self, pieces: list[Piece]) -> Iterator[list[Piece]]:
+    def _groups(self, files: list[SegmentFile]) -> Iterator[list[SegmentFile]]:
         """Yield the runs that are full and worth a merge, the first level's first."""
         merged_end = max(
-            (n + 1 for n, p in enumerate(pieces) if p.segments > 1), default=0
+            (n + 1 for n, p in enumerate(files) if p.segments > 1), default=0
         )
-        levels = (pieces, 1, FAN_IN // 2), (pieces[:merged_end], FAN_IN, FAN_IN + 1)
+        levels = (files, 1, FAN_IN // 2), (files[:merged_end], FAN_IN, FAN_IN + 1)
         for candidates, each_max, total_min in levels:
             for run in self._full_runs(candidates, each_max):
                 if len(run) > 1 and run[-1].last - run[0].first + 1 >= total_min:
                     yield run
 
-    def _full_runs(self, pieces: list[Piece], each_max: int) -> Iterator[list[Piece]]:
-        """Yield the runs of small pieces to which no other piece can be added."""
-        run: list[Piece] = []
+    def _full_runs(
+        self, files: list[SegmentFile], each_max: int
+    ) -> Iterator[list[SegmentFile]]:
+        """Yield the runs of small files to which no other file can be added."""
+        run: list[SegmentFile] = []
         total = 0
-        for piece in pieces:
-            size = self._chain.sizes.get(piece.path, 0)
-            if piece.segments > each_max or total + size > MERGED_BYTES:
+        for file in files:
+            size = self._chain.sizes.get(file.path, 0)
+            if file.segments > each_max or total + size > MERGED_BYTES:
                 yield run
                 run, total = [], 0
-            if piece.segments <= each_max:
-                run.append(piece)
+            if file.segments <= each_max:
+                run.append(file)
                 total += size
             if len(run) == FAN_IN:
                 yield run
@@ -127,13 +134,13 @@ class Merger:
     def delete_replaced(self) -> None:
         """Delete what has been merged (invariant 1)."""
         chain = self._chain
-        for piece, replaced in list(self._replaced.items()):
+        for file, replaced in list(self._replaced.items()):
             try:
-                chain.archive.check(f"{chain.span}/{piece.path}")
+                chain.archive.check(f"{chain.span}/{file.path}")
             except (ConfigError, DamagedObjectError):  # The next check reports it.
                 replaced = []
             paths = sorted(each.path.partition("/") for each in replaced)
             for folder, own in groupby(paths, lambda path: path[0]):
                 names = [path[2] for path in own]
                 chain.archive.bucket.delete(f"{chain.span}/{folder}", names)
-            del self._replaced[piece]
+            del self._replaced[file]

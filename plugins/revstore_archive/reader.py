@@ -19,7 +19,7 @@ from revstore_archive.objects import (
     SegmentHeader,
     numbered,
 )
-from revstore_archive.pieces import Segment, read_segments, single
+from revstore_archive.segment_files import Segment, read_segments, single
 
 Progress = Callable[[int], None]
 Stop = Callable[[LogPosition, int], bool]
@@ -39,13 +39,13 @@ class SpanReader:
         self.moment = Moment(base.position, base.time_us)
         """The last state that ``replay`` has reached."""
         self.is_at_end = False
-        self.doubt: tuple[int, int] | None = None
+        self.uncertain_between: tuple[int, int] | None = None
         """If the next entry's time is uncertain, the times between which it lies."""
         self.problems: list[str] = []
         """Damaged objects that others have replaced."""
 
     def parts(self) -> Iterator[bytes]:
-        """Yield the base backup's file in pieces."""
+        """Yield the base backup's file in files."""
         folder = f"{self._span.name}/parts/{self._base.id}"
         names = (f"{folder}/{numbered(number)}" for number in range(self._base.parts))
         return prefetch(lambda name: self._archive.read(name, PartHeader)[1], names)
@@ -120,7 +120,9 @@ class SpanReader:
             ):
                 time_us, request = body.times_us[offset], body.requests[offset]
                 if stop(position, time_us):
-                    self.doubt = (exact_us, time_us) if offset in late else None
+                    self.uncertain_between = (
+                        (exact_us, time_us) if offset in late else None
+                    )
                     return
                 revision = replayer.apply(request) if request else revision
                 position = LogPosition(position.index + 1, body.terms[offset], revision)

@@ -20,7 +20,7 @@ from revstore_archive.catalog import Span
 from revstore_archive.clocks import Stopwatch
 from revstore_archive.objects import Archive, BaseHeader, numbered
 from revstore_archive.options import Options
-from revstore_archive.pieces import list_pieces
+from revstore_archive.segment_files import list_segment_files
 from revstore_archive.times import now_us
 
 CHECKS_PER_RETRY = 10
@@ -119,7 +119,7 @@ def _delete_span(archive: Archive, span: str) -> None:
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
     marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
     archive.bucket.delete(f"{span}/marks", marks)
-    paths = sorted(p.path for p in list_pieces(archive, span) if p.last < before)
+    paths = sorted(p.path for p in list_segment_files(archive, span) if p.last < before)
     for folder in ("merged", "log"):
         names = [path.partition("/")[2] for path in paths if path.startswith(folder)]
         archive.bucket.delete(f"{span}/{folder}", names)

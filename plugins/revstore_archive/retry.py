@@ -88,8 +88,8 @@ class RetryingBucket(Bucket):
     def folders(self, folder: str) -> list[str]:
         return self._list(lambda: self._bucket.folders(folder))
 
-    def proved_folders(self) -> list[str]:
-        return self._call(self._bucket.proved_folders)
+    def verified_folders(self) -> list[str]:
+        return self._call(self._bucket.verified_folders)
 
     def objects(self, folder: str, after: str = "") -> list[str]:
         return self._list(lambda: self._bucket.objects(folder, after))

@@ -25,14 +25,14 @@ from revstore_archive.backlog import Backlog, Changes
 from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
-from revstore_archive.deployments import owner_after
+from revstore_archive.deployments import deployment_to_record
 from revstore_archive.objects import Head, SegmentBody, SegmentHeader, requests
 from revstore_archive.options import Options
-from revstore_archive.pieces import single
-from revstore_archive.receipt import Receipt
+from revstore_archive.segment_files import single
 from revstore_archive.takeover import Takeover
 from revstore_archive.times import now_us
-from revstore_archive.writer_state import OpenBackup, WriterState
+from revstore_archive.upload_record import UploadRecord
+from revstore_archive.writer_state import PendingBase, WriterState
 
 LOG = get_logger(__name__)
 
@@ -46,7 +46,7 @@ TAKEOVERS_MAX = 3
 """After this many in a row without a result, each counts as a failure."""
 
 
-class Segments:
+class SegmentUploader:
     """Moves entries from the backlog to the archive. Create it in ``Listener.start``."""
 
     def __init__(
@@ -55,7 +55,7 @@ class Segments:
         feed: Feed,
         backlog: Backlog,
         stopwatch: Stopwatch,
-        on_takeover: Callable[[WriterState, OpenBackup | None], None],
+        on_takeover: Callable[[WriterState, PendingBase | None], None],
     ) -> None:
         """``on_takeover`` gets a new span's first base, before ``writer_state`` is set."""
         self._options = options
@@ -66,14 +66,14 @@ class Segments:
         self._on_takeover = on_takeover
         self._lock = native.Lock()
         """Held for each step, and for ``upload_to``."""
-        self.receipt = Receipt(feed.directory)
+        self.uploads = UploadRecord(feed.directory)
         self.takeover = Takeover(
-            options, feed, backlog, self.receipt, stopwatch, self._write
+            options, feed, backlog, self.uploads, stopwatch, self._write
         )
         self.writer_state: WriterState | None = None
         self._has_conflict = False
         """Set if the span may have a segment after the writer's tail."""
-        self.seeking_since_us = now_us()
+        self.unchecked_since_us = now_us()
         """Since when nothing has been proved, for a leader that is not the writer."""
         self.last_upload_us = 0
         self._started_at = native.monotonic()
@@ -91,7 +91,7 @@ class Segments:
         if native.monotonic() - self._started_at > STARTUP_VIEW_S:
             self.takeover.close_startup_view()
         if feed.is_outvoted():
-            self.receipt.set_outvoted()
+            self.uploads.set_outvoted()
         if feed.is_damaged() or (state is not None and state.is_overtaken):
             self._stop_writing()
             return not feed.is_damaged()
@@ -106,7 +106,7 @@ class Segments:
             self._take_over()
             return True
         self._stop_writing()
-        self.seeking_since_us = now_us()
+        self.unchecked_since_us = now_us()
         return False
 
     def _upload_deposed(self, state: WriterState, is_draining: bool) -> bool:
@@ -124,7 +124,7 @@ class Segments:
 
     def _stop_writing(self) -> None:
         if (state := self.writer_state) is not None:
-            self.seeking_since_us = state.unproved_since_us or now_us()
+            self.unchecked_since_us = state.unchecked_since_us or now_us()
             self.writer_state = None
 
     def _take_over(self) -> None:
@@ -138,12 +138,12 @@ class Segments:
         (tail, first), state = found, self.writer_state
         self.takeover.close_startup_view()
         if first is None:
-            self._backlog.held_after = None
+            self._backlog.keep_after = None
         # After a lost response the writer goes on, and so does a base's upload.
         if state is None or state.span != tail.span:
             head = -1 if first else catalog.read_head(self._archive, tail.span, [])
             self._stop_writing()
-            state = WriterState(tail, head, unproved_since_us=self.seeking_since_us)
+            state = WriterState(tail, head, unchecked_since_us=self.unchecked_since_us)
             self._on_takeover(state, first)
         self._confirm(state, tail)
         self.writer_state, self._has_conflict = state, False
@@ -151,7 +151,7 @@ class Segments:
     def _confirm(self, state: WriterState, tail: Tail) -> None:
         """Record that a segment is archived, and part of this member's history."""
         state.tail = tail
-        self.receipt.confirm(tail.span, tail.header)
+        self.uploads.confirm(tail.span, tail.header)
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
         self._backlog.shared_revision = tail.header.end.revision
@@ -197,7 +197,7 @@ class Segments:
             self._refused_head = state.tail
 
     def upload_to(self, state: WriterState, index: int) -> Tail | None:
-        """Extend a span to an entry, if possible; called on the thread of ``Bases``."""
+        """Extend a span to an entry, if possible; called on the thread of ``BaseUploader``."""
         with self._lock:
             while self.writer_state is state and not self._has_conflict:
                 if state.tail.header.end.index >= index:
@@ -248,14 +248,14 @@ class Segments:
             steps,
             has_peers=self._feed.has_peers(),
             has_etcd_rules=self._feed.has_etcd_rules(),
-            deployment=owner_after(self._feed, previous),
+            deployment=deployment_to_record(self._feed, previous),
         )
         return header.with_recoveries(self._feed.recoveries()), body
 
     def _write(self, tail: Tail, body: bytes = b"") -> bool:
         """Create a segment; return False if its number was taken (invariant 1)."""
         archive = self._archive
-        self.receipt.add_attempt(tail.span, tail.header)
+        self.uploads.add_attempt(tail.span, tail.header)
         name = f"{tail.span}/{single(tail.number).path}"
         if not archive.write(name, tail.header, body):
             return False

@@ -11,7 +11,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.listener import Deployment
 from revstore.interfaces.plugin_tools import file_kind, wrong_kind
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
-from revstore_archive.lineage import families
+from revstore_archive.families import families
 from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
@@ -64,7 +64,7 @@ def origins(spans: list[Span]) -> dict[str, Origin]:
     return {span.timeline: span.last.origin for span in spans if span.last}
 
 
-def owners(spans: list[Span]) -> dict[str, Deployment | None]:
+def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
     """Return each timeline's deployment, oldest first."""
     found: dict[str, Deployment | None] = {span.timeline: None for span in spans}
     return found | {span.timeline: span.last.deployment for span in spans if span.last}
@@ -233,7 +233,7 @@ def choices(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError
     for name in sorted(timelines):
         own = [m for s in spans if s.timeline == name and s.bases for m in s.moments()]
         contents = f"{own[0]} to {own[-1]}" if own else "no base backup"
-        owner = owners(spans)[name]
+        owner = deployments_of(spans)[name]
         writer = f", from deployment {owner.token!r}" if owner else ""
         lines.append(f"  --timeline {name} has {contents}{writer}")
     return ConfigError("\n".join(lines))

@@ -14,25 +14,25 @@ from revstore.interfaces.listener import DEFAULT_PEER_URL, Feed
 from revstore.interfaces.plugin_tools import native
 from revstore.interfaces.recoveries import Findings, Verdict, decide
 from revstore_archive import catalog
-from revstore_archive.ancestry import NO_PROOF, Ancestry
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.deployments import own_tails
+from revstore_archive.log_matching import NO_PROOF, LogMatcher
 from revstore_archive.objects import Archive
-from revstore_archive.receipt import Receipt
 from revstore_archive.times import now_us
+from revstore_archive.upload_record import UploadRecord
 
 
 class StartCheck:
     """Create it in ``Listener.start``. Thread-safe."""
 
     def __init__(
-        self, archive: Archive, feed: Feed, backlog: Backlog, receipt: Receipt
+        self, archive: Archive, feed: Feed, backlog: Backlog, uploads: UploadRecord
     ) -> None:
         self._archive = archive
         self._feed = feed
         self._backlog = backlog
-        self._ancestry = Ancestry(archive, feed, backlog, receipt)
+        self._matcher = LogMatcher(archive, feed, backlog, uploads)
         self._lock = native.Lock()
         self._suspects: list[Tail] = []
         """The timelines, if the member was behind them before it had caught up."""
@@ -151,16 +151,16 @@ class StartCheck:
 
     def _find_fork(self, tails: list[Tail]) -> Tail | None:
         """Return the end of this store's history, if it has requests that we lack."""
-        ancestry = self._ancestry
-        if not any(map(ancestry.has_forked, tails)):
+        matcher = self._matcher
+        if not any(map(matcher.has_diverged, tails)):
             return None
         # A copy that has diverged founds a family, while a gap keeps the store's.
-        proved = (tail for tail in tails if ancestry.relation(tail) not in NO_PROOF)
+        proved = (tail for tail in tails if matcher.relation(tail) not in NO_PROOF)
         family = next(proved, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)
         last = newest.header.last_request
         lacks_only_elections = last and last == self._backlog.last_request(last[0])
-        if lacks_only_elections or not ancestry.has_forked(newest):
+        if lacks_only_elections or not matcher.has_diverged(newest):
             return None
         return newest
 

@@ -3,7 +3,7 @@
 Invariants:
 
 1. A member writes to a timeline only with proof that its last segment is part of the
-   member's own history (``Ancestry``). Without proof, it starts a new timeline.
+   member's own history (``LogMatcher``). Without proof, it starts a new timeline.
 2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
 3. A member without a key adds nothing to an encrypted archive, unless it is told to.
 4. A member writes only to its own deployment's timelines (``deployments``).
@@ -23,12 +23,16 @@ from revstore.errors import ConfigError, StorageError
 from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import catalog
-from revstore_archive.ancestry import NO_PROOF, Ancestry, Relation
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.clocks import Stopwatch, order_times
-from revstore_archive.deployments import is_in_place, may_continue, owner_after
-from revstore_archive.lineage import families_of_tails
+from revstore_archive.deployments import (
+    deployment_to_record,
+    may_continue,
+    shares_peer_url,
+)
+from revstore_archive.families import families_of_tails
+from revstore_archive.log_matching import NO_PROOF, LogMatcher, Relation
 from revstore_archive.objects import (
     DamagedObjectError,
     Origin,
@@ -37,11 +41,11 @@ from revstore_archive.objects import (
     numbered,
 )
 from revstore_archive.options import Options
-from revstore_archive.pieces import single
-from revstore_archive.receipt import Receipt
-from revstore_archive.selection import later_writes, owners
+from revstore_archive.segment_files import single
+from revstore_archive.selection import deployments_of, later_writes
 from revstore_archive.start_check import StartCheck
-from revstore_archive.writer_state import OpenBackup, open_backup
+from revstore_archive.upload_record import UploadRecord
+from revstore_archive.writer_state import PendingBase, open_base
 
 LOG = get_logger(__name__)
 
@@ -54,7 +58,7 @@ class Takeover:
         options: Options,
         feed: Feed,
         backlog: Backlog,
-        receipt: Receipt,
+        uploads: UploadRecord,
         stopwatch: Stopwatch,
         write: Callable[[Tail], bool],
     ) -> None:
@@ -63,12 +67,12 @@ class Takeover:
         self._archive = options.archive
         self._feed = feed
         self._backlog = backlog
-        self._receipt = receipt
+        self._uploads = uploads
         self._stopwatch = stopwatch
         self._write = write
-        self._ancestry = Ancestry(self._archive, feed, backlog, receipt)
-        self.start_check = StartCheck(self._archive, feed, backlog, receipt)
-        self._startup: OpenBackup | None = open_backup(feed)
+        self._matcher = LogMatcher(self._archive, feed, backlog, uploads)
+        self.start_check = StartCheck(self._archive, feed, backlog, uploads)
+        self._startup: PendingBase | None = open_base(feed)
         """The state before the first write, in case a span must be started."""
         self.gaps = 0
 
@@ -77,29 +81,29 @@ class Takeover:
             self._startup.stream.close()
             self._startup = None
 
-    def run(self) -> tuple[Tail, OpenBackup | None] | None:
+    def run(self) -> tuple[Tail, PendingBase | None] | None:
         """Return the span's end, with the first base of a new span; or None to retry."""
         if not self.start_check.run():  # Invariant 5.
             return None
-        ancestry = self._ancestry
+        matcher = self._matcher
         tails: list[Tail] = []
-        for tail in self._own(ancestry.tails()):
-            if ancestry.relation(tail) is Relation.CURRENT:
+        for tail in self._own(matcher.tails()):
+            if matcher.relation(tail) is Relation.CONTIGUOUS:
                 self._check_encryption(tail)
                 return tail, None
             tails.append(tail)
         # The archive may be ahead only because this member is behind.
         self._feed.catch_up()
-        if [t.span for t in self._own(ancestry.tails())] != [t.span for t in tails]:
+        if [t.span for t in self._own(matcher.tails())] != [t.span for t in tails]:
             return None  # Catching up has revealed more of this store's IDs.
-        relations = [ancestry.relation(tail) for tail in tails]
+        relations = [matcher.relation(tail) for tail in tails]
         if not self._feed.is_leader():
             return None
-        for wanted in ({Relation.CURRENT}, {Relation.PAST, Relation.DAMAGED}):
+        for wanted in ({Relation.CONTIGUOUS}, {Relation.GAP, Relation.DAMAGED}):
             for tail, relation in zip(tails, relations, strict=True):
                 if relation in wanted:
                     self._check_encryption(tail)
-                    if relation is Relation.CURRENT:
+                    if relation is Relation.CONTIGUOUS:
                         return tail, None
                     return self._start_after_gap(tail, relation)
         return self._start_timeline(*self._find_past(tails, relations))
@@ -113,11 +117,11 @@ class Takeover:
     ) -> tuple[Tail | None, Relation | None]:
         """Return the timeline that is likeliest to be this store's past, if any."""
         candidates = list(zip(own, relations, strict=True))[:1]
-        if relations[:1] != [Relation.FORKED]:
+        if relations[:1] != [Relation.DIVERGED]:
             # The store may have been archived under another token.
-            for tail in self._ancestry.tails():
+            for tail in self._matcher.tails():
                 if not may_continue(self._feed, tail.header):
-                    candidates.append((tail, self._ancestry.relation(tail)))
+                    candidates.append((tail, self._matcher.relation(tail)))
         proved = [each for each in candidates if each[1] not in NO_PROOF]
         return next(iter(proved or candidates), (None, None))
 
@@ -142,7 +146,7 @@ class Takeover:
         yield f"{newest.span}/{single(newest.number).path}"
         for timeline in reversed(catalog.timeline_names(archive)):
             spans = catalog.read_timeline(archive, timeline)
-            owner, own = owners(spans).get(timeline), newest.header.deployment
+            owner, own = deployments_of(spans).get(timeline), newest.header.deployment
             if timeline > newest.timeline or (
                 owner and own and owner.token != own.token
             ):
@@ -156,11 +160,11 @@ class Takeover:
 
     def _start_after_gap(
         self, tail: Tail, relation: Relation
-    ) -> tuple[Tail, OpenBackup] | None:
+    ) -> tuple[Tail, PendingBase] | None:
         header = tail.header
         self._stopwatch.follow(header)
         # The number of a lost segment must not be used again.
-        if relation is Relation.PAST and not header.is_sealed:
+        if relation is Relation.GAP and not header.is_sealed:
             seal = replace(header, first_index=header.end.index + 1, is_sealed=True)
             if not self._write(Tail(tail.span, tail.number + 1, seal)):  # Invariant 2.
                 return None
@@ -172,11 +176,11 @@ class Takeover:
 
     def _start_timeline(
         self, related: Tail | None, relation: Relation | None
-    ) -> tuple[Tail, OpenBackup] | None:
+    ) -> tuple[Tail, PendingBase] | None:
         """Begin a timeline; ``related`` is one that may be this store's past."""
         archive = self._archive
-        known_span = self._receipt.span
-        is_gap = relation is Relation.UNPROVEN
+        known_span = self._uploads.span
+        is_gap = relation is Relation.UNKNOWN
         origin = self._choose_family(related, relation)
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
         store_ids = self._feed.store_ids()
@@ -195,21 +199,21 @@ class Takeover:
         started = self._start_span(span, origin, None)
         if started is None:
             return None
-        if known_span and related is None and self._backlog.held_after is None:
+        if known_span and related is None and self._backlog.keep_after is None:
             # If the timeline returns, as after a late mount, it goes on without a gap.
-            self._backlog.held_after = self._receipt.index
+            self._backlog.keep_after = self._uploads.index
 
         new, _ = started
         by_timeline = families_of_tails([*tails, new])
         own_families = {by_timeline[new.timeline]}
         if related is None:
             self._report_missing_past(origin, parent, known_span)
-        elif relation is Relation.FORKED:
+        elif relation is Relation.DIVERGED:
             self._report_fork(related, new)
             own_families.add(by_timeline.get(related.timeline, ""))
         elif is_gap:
             self._report_unproven(related, new)
-        elif relation is not Relation.CURRENT:
+        elif relation is not Relation.CONTIGUOUS:
             self._report_gap(related, new)
         self._report_other_deployment(new, related or parent)
         others = [t for t in rivals if by_timeline[t.timeline] not in own_families]
@@ -222,13 +226,13 @@ class Takeover:
         fresh = Origin(secrets.token_hex(8))
         if related is None:
             return self._restored_from() or fresh
-        if relation is Relation.FORKED and self._was_forced_in_place(related):
+        if relation is Relation.DIVERGED and self._was_forced_in_place(related):
             return replace(fresh, succeeds=related.header.origin.family)
-        # A single member would have a receipt, but here another one was the writer.
+        # A single member would have a uploads, but here another one was the writer.
         has_other_writers = (
             len(self._feed.store_ids()) > 1 or not self._feed.has_local_log
         )
-        is_likely = relation is Relation.UNPROVEN and has_other_writers
+        is_likely = relation is Relation.UNKNOWN and has_other_writers
         if is_likely or relation not in NO_PROOF:
             return Origin(related.header.origin.family)
         return fresh
@@ -236,7 +240,7 @@ class Takeover:
     def _restored_from(self) -> Origin | None:
         """Return the origin that a restore from an archive has left for this store."""
         if (restore := self._feed.recoveries().last_restore) is None:
-            return self._receipt.restored_from
+            return self._uploads.restored_from
         with suppress(msgspec.DecodeError):  # A file leaves no note.
             return msgspec.json.decode(restore.note, type=Origin)
         return None
@@ -244,7 +248,7 @@ class Takeover:
     def _was_forced_in_place(self, old: Tail) -> bool:
         """Return whether the operator chose this data over a timeline's, and not a copy."""
         owner, own = old.header.deployment, self._feed.deployment
-        is_same_place = owner is not None and is_in_place(owner, own)
+        is_same_place = owner is not None and shares_peer_url(owner, own)
         return is_same_place and self.start_check.is_given_up(old)
 
     def _report_missing_past(
@@ -320,7 +324,7 @@ class Takeover:
 
     def _start_span(
         self, span: str, origin: Origin, previous: SegmentHeader | None
-    ) -> tuple[Tail, OpenBackup] | None:
+    ) -> tuple[Tail, PendingBase] | None:
         """Write segment 0; return None after a conflict."""
         startup = self._startup
         oldest_index = max(
@@ -328,7 +332,7 @@ class Takeover:
         )
         if startup and startup.stream.position.index < oldest_index:
             self.close_startup_view()
-        backup = self._startup or open_backup(self._feed)
+        backup = self._startup or open_base(self._feed)
         end = backup.stream.position
         elapsed_us = self._stopwatch.elapsed_us()
         steps = (
@@ -350,7 +354,7 @@ class Takeover:
             elapsed_us,
             steps,
             has_peers=self._feed.has_peers(),
-            deployment=owner_after(self._feed, previous),
+            deployment=deployment_to_record(self._feed, previous),
         )
         tail = Tail(span, 0, header.with_recoveries(self._feed.recoveries()))
         is_started = False

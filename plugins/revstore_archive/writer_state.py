@@ -15,21 +15,21 @@ from revstore_archive.times import now_us
 SIZES_MAX = 10_000
 
 
-class OpenBackup(NamedTuple):
+class PendingBase(NamedTuple):
     stream: BackupStream
     time_us: int
     """No entry in the backup is later than this."""
 
 
-def open_backup(feed: Feed) -> OpenBackup:
-    return OpenBackup(feed.open_backup(), now_us())
+def open_base(feed: Feed) -> PendingBase:
+    return PendingBase(feed.open_backup(), now_us())
 
 
 @dataclass(eq=False)
 class WriterState:
     """Lasts from a takeover until the member stops writing to the span."""
 
-    # Written by ``Segments``.
+    # Written by ``SegmentUploader``.
     tail: Tail
     head: int = -1
     """The number in the span's head. Only earlier segments may be merged."""
@@ -40,14 +40,14 @@ class WriterState:
     deposed_at: float = inf
     """When the member was found not to lead, by the monotonic clock."""
 
-    # Written by ``Bases``.
+    # Written by ``BaseUploader``.
     base: BaseHeader | None = None
     """The span's newest base, once that is known."""
 
     # Written by ``Maintenance``.
-    unproved_since_us: int | None = None
+    unchecked_since_us: int | None = None
     """None while the last check has shown that the span restores up to ``tail``."""
-    broken: BaseHeader | None = None
+    broken_base: BaseHeader | None = None
     """A base from which it does not."""
     is_overtaken: bool = False
     """Another writer has continued the span."""

@@ -12,8 +12,8 @@ from revstore_archive import catalog, merging
 from revstore_archive.buckets import DirectoryBucket, TransientError
 from revstore_archive.cloud_settings import is_amazon
 from revstore_archive.options import open_archive
-from revstore_archive.pieces import list_singles
 from revstore_archive.retention import expire
+from revstore_archive.segment_files import list_singles
 from revstore_archive.times import now_us
 from tests.plugins.archive.clouds import error
 from tests.plugins.archive.support import (

@@ -6,7 +6,7 @@ import pytest
 
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive import downloads
-from revstore_archive.journal import FILE, SPARE_MARKS
+from revstore_archive.commit_times import FILE, SPARE_RECORDS
 from tests.plugins.archive.simulation import World, denied
 from tests.plugins.archive.support import audit_listings_max
 
@@ -60,4 +60,4 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete
-    assert (tmpfs_path / "a" / FILE).stat().st_size < 50 * (SPARE_MARKS + 1000)
+    assert (tmpfs_path / "a" / FILE).stat().st_size < 50 * (SPARE_RECORDS + 1000)

@@ -15,7 +15,7 @@ from revstore.cli.files import temporary_copy
 from revstore.errors import ConfigError, CorruptionError
 from revstore_archive import backlog, segments, takeover
 from revstore_archive.keys import new_key
-from revstore_archive.selection import owners
+from revstore_archive.selection import deployments_of
 from revstore_archive.times import format_time, now_us
 from revstore_commands.offline.commands.restore_url import restore_if_empty
 from revstore_library.embedded.settings import make_settings
@@ -91,7 +91,7 @@ class Site:
 
 
 def tokens(url):
-    return [owner and owner.token for owner in owners(spans(url)).values()]
+    return [owner and owner.token for owner in deployments_of(spans(url)).values()]
 
 
 @contextmanager
@@ -99,7 +99,7 @@ def older_release():
     """Archive as the releases before 0.6 do."""
     with pytest.MonkeyPatch.context() as patch:
         for module in (segments, takeover):
-            patch.setattr(module, "owner_after", lambda *_: None)
+            patch.setattr(module, "deployment_to_record", lambda *_: None)
         patch.setattr(takeover, "may_continue", lambda *_: True)
         yield
 
@@ -120,7 +120,7 @@ def play(seed, root):
     newest = {sites[0]: sites[0].write("first")}
     for step in range(14):
         site, other = random.sample(sites, 2)
-        recorded = owners(spans(site.url))
+        recorded = deployments_of(spans(site.url))
         before = {
             name: data
             for name, data in files(site.archive).items()

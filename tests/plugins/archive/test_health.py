@@ -8,11 +8,11 @@ import pytest
 
 import revstore
 from revstore.errors import CorruptionError, StorageError
-from revstore_archive import backlog, journal
+from revstore_archive import backlog, commit_times
 from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
-from revstore_archive.pieces import read_segments
+from revstore_archive.segment_files import read_segments
 from tests.plugins.archive.support import metrics_of, write
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -94,7 +94,7 @@ def test_times_in_an_outage(kept, url, tmp_path, outage, capsys):
     with open_store(tmp_path / "data", url) as store:
         moments = [(store.put("k", "v").revision, datetime.now(UTC)) for _ in range(5)]
         store.put("k", "mistake")
-    data = (path := tmp_path / "data" / "member" / journal.FILE).read_bytes()
+    data = (path := tmp_path / "data" / "member" / commit_times.FILE).read_bytes()
     path.write_bytes(data[: int(kept * len(data))].ljust(len(data), b"\0"))
     outage.clear()
     open_store(tmp_path / "data", url).close()
@@ -131,7 +131,7 @@ def test_restart_keeps_a_full_backlog(has_times, url, tmp_path, outage, monkeypa
             store.put("key", bytes(100_000))
         state = state_of(store)
     if not has_times:
-        (tmp_path / "data" / "member" / journal.FILE).unlink()
+        (tmp_path / "data" / "member" / commit_times.FILE).unlink()
     outage.clear()
     open_store(tmp_path / "data", url).close()
     assert len(spans(url)) == 1

@@ -40,7 +40,7 @@ def test_running_store_goes_on_without_a_gap(mount, tmp_path):
 
 @pytest.mark.parametrize("starts", [1, 3])
 def test_store_finds_its_timeline_again(starts, mount, tmp_path, monkeypatch):
-    """Its receipt is the proof, since its entries are gone."""
+    """Its upload record is the proof, since its entries are gone."""
     monkeypatch.setattr(backlog, "BYTES_MAX", 1000)
     monkeypatch.setattr(backlog, "PAGE_BYTES", 1)
     write(tmp_path / "a", mount.url, "first")

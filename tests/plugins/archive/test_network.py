@@ -18,7 +18,7 @@ from revstore_archive.archiver import Archiver
 from revstore_archive.buckets import TransientError
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
-from revstore_archive.segments import Segments
+from revstore_archive.segments import SegmentUploader
 from tests.plugins.archive.link import running_link
 from tests.plugins.archive.support import (
     SECRET_KEY,
@@ -150,7 +150,7 @@ def test_close_outlasts_errors_anywhere(link, url, closing, tmp_path, monkeypatc
 def test_close_outlasts_a_conflict(url, tmp_path, monkeypatch):
     """After the last segment, the first base finds that the tail must be read again."""
     write(tmp_path / "data", None, "only in the base")
-    upload_to, is_drained, conflicts = Segments.upload_to, Event(), [True]
+    upload_to, is_drained, conflicts = SegmentUploader.upload_to, Event(), [True]
     drain = worker.Worker.drain
 
     def drain_and_tell(self):
@@ -166,7 +166,7 @@ def test_close_outlasts_a_conflict(url, tmp_path, monkeypatch):
         return None
 
     monkeypatch.setattr(worker.Worker, "drain", drain_and_tell)
-    monkeypatch.setattr(Segments, "upload_to", conflict_at_first)
+    monkeypatch.setattr(SegmentUploader, "upload_to", conflict_at_first)
     state = write(tmp_path / "data", url, "value")
     assert restored_state(url, tmp_path) == state
 

@@ -9,10 +9,10 @@ import pytest
 import revstore
 from revstore.errors import ConfigError
 from revstore_archive import retention
-from revstore_archive.bases import Bases
+from revstore_archive.bases import BaseUploader
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
-from revstore_archive.segments import Segments
+from revstore_archive.segments import SegmentUploader
 from tests.plugins.archive.support import take_over, write, write_with_bases
 from tests.support.stores.archives import (
     open_store,
@@ -46,12 +46,14 @@ def test_expired_time_is_not_taken_from_an_older_timeline(url, tmp_path):
 def write_ahead_of_the_segments(path, url):
     """Put a key that reaches the archive only in a base, as older archives may have."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Segments, "_maybe_upload", lambda *_: False)
-        patch.setattr(Bases, "_cover", lambda *_: 0)
+        patch.setattr(SegmentUploader, "_maybe_upload", lambda *_: False)
+        patch.setattr(BaseUploader, "_upload_segments_to", lambda *_: 0)
         with open_store(path, url) as store:
             revision = store.put("key", "only in the base").revision
             patch.setattr(
-                Bases, "_is_due", lambda _, __, base: base.position.revision < revision
+                BaseUploader,
+                "_is_due",
+                lambda _, __, base: base.position.revision < revision,
             )
             wait_archived(url, revision)
 

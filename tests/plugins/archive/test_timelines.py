@@ -10,7 +10,7 @@ from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.types import Entry
 from revstore_archive import backlog, segments
-from revstore_archive.bases import Bases
+from revstore_archive.bases import BaseUploader
 from revstore_archive.buckets import DirectoryBucket
 from revstore_member.backup.feed import MemberFeed
 from tests.plugins.archive.support import take_over, write
@@ -136,11 +136,13 @@ def test_base_of_a_copy_stays_out_of_the_span(url, tmp_path, monkeypatch):
     with open_store(tmp_path / "b", url) as store:
         take_over(store)
         original = write(tmp_path / "a", url, "original")
-        monkeypatch.setattr(segments.Segments, "_maybe_upload", lambda *_: False)
+        monkeypatch.setattr(segments.SegmentUploader, "_maybe_upload", lambda *_: False)
         store.put("key", "copy")
         revision = store.put("key", "copy again").revision
         monkeypatch.setattr(
-            Bases, "_is_due", lambda _, __, base: base.position.revision < revision
+            BaseUploader,
+            "_is_due",
+            lambda _, __, base: base.position.revision < revision,
         )
         wait_archived(url, revision)
     assert restored_state(url, tmp_path, timeline=old) == original

@@ -16,10 +16,10 @@ def forcing_stays_with_the_survivor():
 
 def empty_archive_is_believed():
     """A timeline that was started before a late mount counts as another store's."""
-    from revstore_archive import catalog, lineage
+    from revstore_archive import catalog, families
 
     catalog.has_vanished = lambda archive, tail: False
-    lineage._has_missed = lambda later, earlier: False
+    families._has_missed = lambda later, earlier: False
 
 
 def number_outlasts_the_disk():

@@ -25,7 +25,7 @@ _MERGED = re.compile(r"([0-9]{12})-([0-9]{12})")
 Segment = tuple[SegmentHeader, SegmentBody]
 
 
-class Piece(NamedTuple):
+class SegmentFile(NamedTuple):
     """The object with the segments from ``first`` to ``last``."""
 
     first: int
@@ -42,46 +42,46 @@ class Piece(NamedTuple):
             return f"log/{numbered(self.first)}"
         return f"merged/{numbered(self.last)}-{numbered(self.first)}"
 
-    def contains(self, other: Piece) -> bool:
+    def contains(self, other: SegmentFile) -> bool:
         return self != other and self.first <= other.first and other.last <= self.last
 
 
-def single(number: int) -> Piece:
-    return Piece(number, number)
+def single(number: int) -> SegmentFile:
+    return SegmentFile(number, number)
 
 
-def list_singles(archive: Archive, span: str, first: int = 0) -> list[Piece]:
+def list_singles(archive: Archive, span: str, first: int = 0) -> list[SegmentFile]:
     """Return the single segments from ``first`` on. Raises: StorageError."""
     names = archive.bucket.objects(f"{span}/log", numbered(first - 1) if first else "")
     return [single(int(name)) for name in names if NUMBER.fullmatch(name)]
 
 
-def list_merged(archive: Archive, span: str, first: int = 0) -> set[Piece]:
+def list_merged(archive: Archive, span: str, first: int = 0) -> set[SegmentFile]:
     """Return the merged segments that reach ``first``. Raises: StorageError."""
     names = archive.bucket.objects(f"{span}/merged", numbered(first) if first else "")
     matches = filter(None, map(_MERGED.fullmatch, names))
-    return {Piece(int(match[2]), int(match[1])) for match in matches}
+    return {SegmentFile(int(match[2]), int(match[1])) for match in matches}
 
 
-def list_pieces(archive: Archive, span: str, first: int = 0) -> set[Piece]:
+def list_segment_files(archive: Archive, span: str, first: int = 0) -> set[SegmentFile]:
     """Return both kinds, in an order that no merge can hide a segment from."""
     return {*list_singles(archive, span, first), *list_merged(archive, span, first)}
 
 
-def cover(known: Iterable[Piece], first: int, last: int) -> Iterator[Piece]:
-    """Yield the fewest pieces with these segments; singles stand in for unknown ones."""
+def cover(known: Iterable[SegmentFile], first: int, last: int) -> Iterator[SegmentFile]:
+    """Yield the fewest files with these segments; singles stand in for unknown ones."""
     waiting = sorted(known, reverse=True)
     while first <= last:
         best = single(first)
         while waiting and waiting[-1].first <= first:
-            if (piece := waiting.pop()).last >= best.last:
-                best = piece
+            if (file := waiting.pop()).last >= best.last:
+                best = file
         yield best
         first = best.last + 1
 
 
-def read_piece(archive: Archive, span: str, piece: Piece) -> Segment:
-    return archive.segment(f"{span}/{piece.path}")
+def read_segment_file(archive: Archive, span: str, file: SegmentFile) -> Segment:
+    return archive.segment(f"{span}/{file.path}")
 
 
 def read_segments(
@@ -94,20 +94,20 @@ def read_segments(
     Raises:
         ConfigError, DamagedObjectError, StorageError: a segment cannot be read.
     """
-    errors: dict[Piece, DamagedObjectError] = {}
+    errors: dict[SegmentFile, DamagedObjectError] = {}
     while first <= last:
         merged = list_merged(archive, span, first)
-        damaged = [errors[piece] for piece in sorted(merged & errors.keys())]
+        damaged = [errors[file] for file in sorted(merged & errors.keys())]
         plan = list(cover(merged - errors.keys(), first, last))
         if plan[0] in errors:
             raise [*damaged, errors[plan[0]]][0]
         problems += map(str, damaged)
-        segments = prefetch(lambda piece: read_piece(archive, span, piece), plan)
-        for piece in plan:
+        segments = prefetch(lambda file: read_segment_file(archive, span, file), plan)
+        for file in plan:
             try:
                 segment = next(segments)
             except DamagedObjectError as exc:
-                errors[piece] = exc
+                errors[file] = exc
                 break
             yield segment
-            first = piece.last + 1
+            first = file.last + 1

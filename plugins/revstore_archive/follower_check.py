@@ -29,7 +29,7 @@ class _Change(NamedTuple):
     time_us: int
 
 
-class Audit:
+class FollowerCheck:
     """Picks a recent change, gives the leader time, and then looks for it."""
 
     def __init__(self, options: Options, feed: Feed, backlog: Backlog) -> None:

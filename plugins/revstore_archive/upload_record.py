@@ -33,7 +33,7 @@ class _Record(msgspec.Struct, frozen=True):
     was_outvoted: bool = False
 
 
-class Receipt:
+class UploadRecord:
     """Use it from one thread at a time."""
 
     def __init__(self, directory: Path | None) -> None:
