@@ -1,1 +1,57 @@
-"""Continuous backup to a directory or a bucket, and restore to any moment."""
+"""Continuous backup to a directory or a bucket, and restore to any moment.
+
+It works like PostgreSQL's WAL archiving. The leader uploads a full copy of the store,
+and then the committed Raft entries after it. A restore loads the copy, and replays the
+entries up to the requested revision or time. docs/design/archive.md has the rules.
+
+Terms, from the largest unit to the smallest:
+
+archive
+    Everything under one URL. Several stores may have written there.
+timeline
+    The history of one store, in a folder of its own. As in PostgreSQL, a restored store
+    starts a new timeline, and so does a copy that has diverged from its original.
+span
+    A part of a timeline without gaps, in a subfolder. If entries are lost before their
+    upload, the span ends, and the next one starts with a new base backup.
+base, or base backup
+    A full copy of the store in etcd's snapshot format, uploaded in numbered *parts*.
+segment
+    A numbered object with consecutive entries. Old ones are merged into larger files.
+tail
+    A span's last segment. A timeline's tail is that of its last span.
+head
+    A small object with the number of a recent segment. It trails the tail.
+
+Terms for telling stores apart:
+
+store IDs
+    The random IDs of the members' logs. A copied disk has the same IDs, and a restored
+    store has new ones. The cluster ID is of no use, since equal flags give equal IDs.
+family
+    The timelines that form one history: a store's, and those of the stores that were
+    restored from it. See ``families.py``.
+deployment
+    One installation, named by ``--initial-cluster-token``. See ``deployments.py``.
+
+Terms for a running member:
+
+feed
+    The member as the archive sees it (``revstore.interfaces.listener.Feed``).
+backlog
+    The recent entries that every member holds in memory.
+takeover
+    A new leader's search for the span to continue, or its start of a new one.
+writer
+    The member that has completed a takeover, and uploads to the span.
+
+Where to start reading:
+
+==========  ==========================================================================
+wiring      ``plugin.py``, ``options.py``
+format      ``objects.py``, ``headers.py``, ``catalog.py``
+backup      ``archiver.py``, which lists its threads
+restore     ``history.py``; ``commands.py`` for ``revstore archive list`` and ``verify``
+storage     ``buckets.py``, ``cloud.py``
+==========  ==========================================================================
+"""

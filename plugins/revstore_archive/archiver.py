@@ -1,4 +1,22 @@
-"""The listener that archives a member. All its I/O runs on threads of its own."""
+"""The listener that archives a member: it creates the parts, and reports on them.
+
+The member's thread only appends committed entries to the *backlog*, in memory. All I/O
+runs on five worker threads, so a slow bucket never delays a write:
+
+===========  =====================  ===================================================
+worker       module                 job
+===========  =====================  ===================================================
+segments     ``segments.py``        upload the entries, in numbered *segments*
+bases        ``bases.py``           upload *base backups*, full copies of the store
+maintenance  ``maintenance.py``     check that a restore would work; merge and expire
+times        ``commit_times.py``    save the entries' commit times on the local disk
+audit        ``follower_check.py``  on a follower, check that the leader archives
+===========  =====================  ===================================================
+
+The first three work only on the *writer*: the leader, once it has found its place in
+the archive (its *takeover*). Before that, ``start_check.py`` stops a member whose data
+is older than the archive.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +24,13 @@ from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measure
 from revstore.interfaces.plugin_tools import get_logger
 from revstore_archive import backlog
 from revstore_archive.bases import BaseUploader
-from revstore_archive.clocks import Stopwatch
 from revstore_archive.commit_times import CommitTimes
 from revstore_archive.follower_check import FollowerCheck
 from revstore_archive.maintenance import Maintenance
 from revstore_archive.options import Options
 from revstore_archive.retention import Retention
 from revstore_archive.segments import SegmentUploader
+from revstore_archive.stopwatch import Stopwatch
 from revstore_archive.times import now_us
 from revstore_archive.worker import Worker
 from revstore_archive.writer_state import PendingBase, WriterState
@@ -21,21 +39,24 @@ LOG = get_logger(__name__)
 
 
 class Archiver(Listener):
-    """See ``Listener``."""
+    """See ``Listener`` for the calls that the member makes, and their order."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
         self._is_closed = False
         self._failures_at_drain: int | None = None
+        """``_lasting_failures`` at the first call of ``drain``; None until then."""
         self.drain_timeout_s = options.close_timeout_s
 
     def start(self, feed: Feed) -> None:
-        options, stopwatch = self._options, Stopwatch(self._options.retention_s)
+        options = self._options
+        stopwatch = Stopwatch(options.retention_s)
         options.archive.bucket.prepare()
         self._feed = feed
         self._backlog = backlog.Backlog(feed.start)
         self._commit_times = CommitTimes(feed.directory, self._backlog)
-        # The log has what the last process held, and may not have uploaded.
+        # The previous process may not have uploaded its backlog, so read it from the
+        # log.
         for page in backlog.pages(feed.recent(backlog.BYTES_MAX), feed.start):
             self.on_committed(page)
         self._segments = segments = SegmentUploader(
@@ -61,6 +82,7 @@ class Archiver(Listener):
             worker.start()
 
     def _on_takeover(self, state: WriterState, first: PendingBase | None) -> None:
+        """Wake the base uploader, and hand it the first base if there is a new one."""
         if first is not None:
             self._bases.begin_span(state, first)
         self.workers["bases"].wake()
@@ -90,49 +112,61 @@ class Archiver(Listener):
         return self._follower_check.step(is_draining)
 
     def is_ready(self) -> bool:
-        check = self._start_check
-        return not check.is_behind and (check.has_passed or check.has_bucket_failed)
+        return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
+        # The batch comes from another leader, an earlier process or a snapshot, so it
+        # is not among the writes that only this process knows of.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for part in self._commit_times.restore_times(batch):
             self._backlog.add(part)
 
     def needed_index(self) -> int:
+        """Keep the backlog in the log, so that a restart can read it again."""
         return self._backlog.start_index + 1
 
     def _lag_s(self) -> float:
-        segments = self._segments
-        state = segments.writer_state
-        unproved_us = state.unchecked_since_us if state else segments.unchecked_since_us
-        times_us = (self._backlog.waiting_since_us, unproved_us)
-        since_us = min(filter(None, times_us), default=None)
-        if not self._feed.is_leader():
+        """Return the age of the oldest change that is not known to be restorable.
+
+        ==================  ========================================================
+        a follower          the change that it has missed in the archive
+        the writer          the oldest waiting request, or the unchecked period
+        any other leader    the same; the wait for the takeover counts as unchecked
+        ==================  ========================================================
+        """
+        if self._feed.is_leader():
+            writer = self._segments.writer_state or self._segments
+            times_us = (writer.unchecked_since_us, self._backlog.waiting_since_us)
+            since_us = min(filter(None, times_us), default=None)
+        else:
             since_us = self._follower_check.missing_since_us
         if since_us is None:
             return 0.0
+        # Zero means that nothing is missing, so avoid it even if the clock went back.
         return max(now_us() - since_us, 1) / 1e6
 
     def _lasting_failures(self) -> int:
-        """Count those of the workers that the proof depends on."""
+        """Count the non-transient failures of the workers that a passed check needs."""
         return sum(
             self.workers[name].lasting_failures for name in ("bases", "maintenance")
         )
 
     def metrics(self) -> list[Measurement]:
-        # The lag goes first: a lag of 0 must not be paired with an older revision.
+        # Read the lag first. Other threads upload meanwhile, and a lag of 0 must not be
+        # reported together with an older revision.
         lag_s = self._lag_s()
         segments = self._segments
         state = segments.writer_state
-        last, base = (state.tail.header, state.base) if state else (None, None)
-        proved = last if state and state.unchecked_since_us is None else None
+        last = state.tail.header if state else None
+        base = state.base if state else None
+        restorable = last if state and state.unchecked_since_us is None else None
         # Until this process has uploaded, the last entry's time is the best estimate.
         uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
             "restorable_revision": (
                 "Newest revision that the member has proved to be restorable.",
-                proved.end.revision if proved else 0,
+                restorable.end.revision if restorable else 0,
             ),
             "lag_seconds": ("Age of the oldest change that is not restorable.", lag_s),
             "check_timestamp_seconds": (
@@ -156,13 +190,18 @@ class Archiver(Listener):
             ),
             "gaps_total": (
                 "Gaps and holes that this process has found.",
-                segments.takeover.gaps + self._maintenance.damage_count,
+                segments.takeover.warnings.gaps + self._maintenance.damage_count,
             ),
         }
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
 
     def drain(self) -> bool:
-        """Wait for the last segment, then for proof or for a lasting failure."""
+        """Return True once shutdown need not wait for the archive any longer.
+
+        It waits for the last segment, and then for a passed check, because segments are
+        of no use without a base backup. A failure that a retry will not cure ends the
+        wait.
+        """
         if self._failures_at_drain is None:
             self._failures_at_drain = self._lasting_failures()
             self._bases.is_closing = True
@@ -180,11 +219,12 @@ class Archiver(Listener):
             worker.close()
         self._segments.uploads.close()
         self._commit_times.close()
+        # The member has stopped with its own message, and was not meant to upload.
         if self._start_check.is_behind:
             return
-        if self._lag_s() or (
-            self._segments.writer_state and self._backlog.waiting_since_us
-        ):
+        # A deposed leader reports no lag, but may not have finished its last upload.
+        has_unsent = self._segments.writer_state and self._backlog.waiting_since_us
+        if self._lag_s() or has_unsent:
             LOG.warn(
                 "stopped before everything was archived; the next start continues",
                 url=self._options.archive.url,

@@ -1,4 +1,15 @@
-"""The recent entries that a member keeps in memory until they are archived."""
+"""The backlog: the recent committed entries that every member holds in memory.
+
+The leader uploads them from here, in batches called *segments*, and then drops them.
+Followers hold them too, so that a new leader can continue where the old one stopped. It
+also compares them with the last segment, to be sure that the archive is its own.
+
+If the bucket is down for so long that the backlog overflows, the oldest entries are
+dropped, and the archive gets a gap. Writes are never held up.
+
+A *request* is an entry with a client's data, unlike those of elections and membership
+changes. Only requests make an upload due.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +24,7 @@ from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.interfaces.plugin_tools import native
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
-from revstore_archive.objects import (
+from revstore_archive.headers import (
     SegmentBody,
     SegmentHeader,
     requests,
@@ -23,21 +34,23 @@ from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
 KEPT_BYTES_MAX = 4 << 20
-"""The limit for ``Backlog.keep_after``; each upload looks at all that is held."""
+"""The limit for ``Backlog.keep_after``; small, as each upload scans what is kept."""
 ENTRY_OVERHEAD_BYTES = 200
 """As in ``Feed.recent``, so that a restart reads everything that was held."""
 BATCH_OVERHEAD_BYTES = 400
 PAGE_BYTES = 1 << 20
+"""The size of the batches that ``pages`` makes."""
 UNKNOWN_REVISION = 0
-"""The revision after a batch that was read from the log."""
+"""The revision after a batch that was read from the log, which stores none."""
 
 
 class Changes(NamedTuple):
-    """The entries for a segment; see ``SegmentBody``."""
+    """The entries for a segment, with their commit times."""
 
     entries: list[Entry]
     times_us: list[int]
     late: list[int]
+    """The offsets of the entries whose time is only an upper bound."""
     end: LogPosition
 
 
@@ -47,26 +60,37 @@ class Backlog:
     def __init__(self, start: LogPosition) -> None:
         self._lock = native.Lock()
         self._batches: deque[tuple[CommittedBatch, int]] = deque()
+        """Each with its size in bytes."""
         self._start: LogPosition | None = start
         """The position before the first entry, if it is known."""
         self._dropped_request: Entry | None = None
         """The last request before the first entry, if it is known."""
         self.start_index = start.index
+        """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """Later revisions are this leader's own writes, which it has not uploaded."""
+        """The last revision that the archive's history may share with ours. Later ones
+        are this leader's own writes, not yet uploaded. It only serves messages about
+        forks.
+        """
         self.keep_after: int | None = None
-        """If set, the entries after this one stay although they are archived."""
+        """If set, the entries after this index stay even once uploaded. They went to
+        what may be an empty mount point, and the real archive will need them if it
+        returns.
+        """
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
         """The time of the oldest request that is not known to be archived."""
 
     def add(self, batch: CommittedBatch) -> None:
+        """Append a batch that the member has applied."""
         entries = batch.entries
         size = sum([len(entry.data) for entry in entries])
         size += ENTRY_OVERHEAD_BYTES * len(entries) + BATCH_OVERHEAD_BYTES
         with self._lock:
             if (before := batch.end.index - len(entries)) != self.end.index:
+                # A snapshot has skipped entries, so start over. They may have had
+                # requests.
                 self._batches.clear()
                 self._dropped_request = None
                 self._start = None if entries else batch.end
@@ -89,7 +113,7 @@ class Backlog:
         self._dropped_request = next(dropped, self._dropped_request)
 
     def set_archived(self, index: int) -> None:
-        """Drop archived entries, except for the last batch, which ``continues`` needs."""
+        """Drop the entries up to ``index``. The last batch stays, for ``continues``."""
         with self._lock:
             if index < self.start_index:
                 return
@@ -115,7 +139,10 @@ class Backlog:
             return list(takewhile(lambda b: b.end.index > index, newest_first))[::-1]
 
     def after(self, index: int, bytes_max: int) -> Changes | None:
-        """Return the entries after ``index``, or None if some have been dropped."""
+        """Return the entries after ``index``, or None if some have been dropped.
+
+        It stops at the end of a batch, once it has about ``bytes_max``.
+        """
         with self._lock:
             if index < self.start_index:
                 return None
@@ -126,17 +153,20 @@ class Backlog:
         for batch, size in batches:
             if (count := batch.end.index - index) <= 0:
                 continue
+            # A segment's header needs the revision, so stop only where that is known.
             if bytes_max <= 0 and end.revision != UNKNOWN_REVISION:
                 break
-            skip, done = max(len(batch.entries) - count, 0), len(entries)
+            skip = max(len(batch.entries) - count, 0)
+            done = len(entries)
             late += range(done, done + batch.late_count - skip)
             entries += batch.entries[skip:]
             times_us += batch.times_us[skip:]
-            end, bytes_max = batch.end, bytes_max - size
+            end = batch.end
+            bytes_max -= size
         return Changes(entries, times_us, late, end)
 
     def has(self, position: LogPosition) -> bool:
-        """Return whether an entry that is held has a position's index and term."""
+        """Return whether the backlog has an entry with a position's index and term."""
         changes = self.after(position.index - 1, 1)
         if changes is None or not changes.entries:
             return False
@@ -161,24 +191,31 @@ class Backlog:
         return entry.index, request.header.ID or request.ID
 
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
-        """Return whether a segment is part of this history, and leaves no gap."""
-        end, theirs = header.end, header.last_request
-        # Requests carry unique IDs, so copies of a store that have diverged differ here.
+        """Return whether a segment matches our entries, and we have all later ones."""
+        end = header.end
+        theirs = header.last_request
+        # Requests carry unique IDs, so copies of a store that have diverged differ
+        # here.
         ours = self.last_request(end.index)
-        if theirs and ours != theirs and (ours or theirs[0] > self.start_index):
-            return False
+        if theirs and ours != theirs:
+            is_before_backlog = ours is None and theirs[0] <= self.start_index
+            if not is_before_backlog:
+                return False
         with self._lock:
             if not self.start_index < end.index <= self.end.index:
+                # No entries overlap, so it must end just where the backlog begins.
                 return end == self._start
             batches = [batch for batch, _ in self._batches]
+        # Where we know the term and revision at that index, they must match.
         ends = (
             batch.end for batch in batches if batch.end.revision != UNKNOWN_REVISION
         )
         if any(each.index == end.index and each != end for each in ends):
             return False
+        # So must the requests, as far back as both sides have them.
         first = min(header.first_index, end.index)
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
-        stored = without_tokens(body.requests)  # Older releases archived logins.
+        stored = without_tokens(body.requests)  # Older segments still have logins.
         pairs = zip(reversed(requests(own)), reversed(stored), strict=False)
         return own[-1].term == end.term and all(a == b for a, b in pairs)
 

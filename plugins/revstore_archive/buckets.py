@@ -1,4 +1,9 @@
-"""The object store interface, and its implementation for a directory."""
+"""The archive's interface to an object store, and its implementation for a directory.
+
+``cloud.py`` implements it for S3, Google Cloud Storage and Azure. A *folder* is a
+common prefix of object names, up to a slash. The archive relies on one guarantee above
+all: of two writers that create the same name, exactly one succeeds (``Bucket.put``).
+"""
 
 from __future__ import annotations
 
@@ -14,21 +19,23 @@ from revstore.errors import StorageError
 from revstore.interfaces.plugin_tools import make_durable, sync_directory, sync_file
 
 PAGE_NAMES = 1000
+"""The number of names in one page of a listing, which is S3's limit."""
 _PARTIAL = ".partial-"
 
 
 class TransientError(StorageError):
-    """A request has failed for a reason that may pass."""
+    """A request has failed for a temporary reason, so a retry may succeed."""
 
     def __init__(self, text: str, cause: str, *, is_response: bool) -> None:
         super().__init__(text)
         self.cause = cause
         """A few words, for a progress bar."""
         self.is_response = is_response
+        """True if the server has responded, which shows that its address is right."""
 
 
 class ConflictError(TransientError):
-    """Another writer has got ahead of this one."""
+    """Another member has written to the archive first, so read it again."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, "a conflict", is_response=True)
@@ -46,6 +53,7 @@ class Bucket(ABC):
     url: str
     """The location without credentials, for messages."""
     is_remote = False
+    """True if requests are slow, and cost money."""
 
     @abstractmethod
     def get(self, name: str) -> bytes | None:
@@ -53,7 +61,10 @@ class Bucket(ABC):
 
     @abstractmethod
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
-        """Write an object atomically; return False if it exists, without ``replace``."""
+        """Write an object atomically.
+
+        Unless ``replace`` is set, an existing object stays, and the result is False.
+        """
 
     @abstractmethod
     def folders(self, folder: str) -> list[str]:
@@ -75,7 +86,10 @@ class Bucket(ABC):
         """Raise ConfigError if this process cannot make requests."""
 
     def verified_folders(self) -> list[str]:
-        """Return the top folders, from a listing that is known to be complete."""
+        """Return the top folders, from a listing that is verified to work. It may write.
+
+        Use it where an empty result would be taken for an empty archive.
+        """
         return self.folders("")
 
     def is_absent(self) -> bool:
@@ -86,10 +100,15 @@ class Bucket(ABC):
 def stat_by_pages(
     page_after: Callable[[str], dict[str, Stat]], paths: Collection[str]
 ) -> dict[str, Stat]:
-    """Implement ``Bucket.stat`` with only those pages of a listing that it needs."""
+    """Implement ``Bucket.stat`` with only those pages of a listing that it needs.
+
+    ``page_after(name)`` returns the page of objects that sort after ``name``.
+    """
     wanted, found = sorted(paths, reverse=True), {}
     while wanted:
+        # Start just before the first path that is still wanted.
         page = page_after(wanted[-1][:-1])
+        # A full page settles the paths up to its end, and a short one settles all.
         end = max(wanted[-1], *page) if len(page) >= PAGE_NAMES else wanted[0]
         while wanted and wanted[-1] <= end:
             if (path := wanted.pop()) in page:
@@ -98,7 +117,10 @@ def stat_by_pages(
 
 
 class DirectoryBucket(Bucket):
-    """Files that only their owner can read. Each is synced before it gets its name."""
+    """A directory, for ``file://`` URLs. Only the owner can read its files.
+
+    Each file is synced under a temporary name first, so a crash leaves no torn object.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -162,6 +184,7 @@ class DirectoryBucket(Bucket):
         with self._errors("delete from"):
             for name in names:
                 (path / name).unlink(missing_ok=True)
+            # Temporary files from a crash would keep the folder from being removed.
             if not self.objects(folder):
                 for partial in path.glob(f"{_PARTIAL}*"):
                     partial.unlink(missing_ok=True)

@@ -1,7 +1,16 @@
-"""Finds an archive's timelines, spans and base backups.
+"""Finds what an archive contains, from listings and headers. No key is needed.
 
-A timeline is the history of one store. A span is a part of it without gaps: a chain of
-segments, with one or more base backups. Every function raises StorageError.
+A *timeline* is one store's history. A *span* is a part of it without gaps, and is named
+``TIMELINE/NUMBER``. It has *base backups*, full copies of the store, and numbered
+*segments* with the log entries after them. Its *tail* is the last segment. Its *head*
+is a small object with the number of a recent segment; *marks* replace it in a bucket
+that forbids overwriting. ``objects.py`` has the names of all of these.
+
+The leader may upload, merge and expire objects during any of these reads, so a missing
+object is looked for again before it counts as lost. Where a function takes
+``problems``, it appends a message for each damaged object, and goes on without it.
+
+Every function raises StorageError.
 """
 
 from __future__ import annotations
@@ -14,13 +23,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from revstore.interfaces.listener import LogPosition, StateHashes
+from revstore_archive.headers import BaseHeader, Head, SegmentHeader
 from revstore_archive.objects import (
     Archive,
-    BaseHeader,
     DamagedObjectError,
-    Head,
     MissingObjectError,
-    SegmentHeader,
     numbered,
 )
 from revstore_archive.segment_files import (
@@ -36,11 +43,11 @@ _SPAN = re.compile(r"[0-9]{6,}")
 _BASE = re.compile(r"[0-9]{20}-(t[0-9]+-)?[0-9a-f]{8}")
 
 SEGMENTS_PER_HEAD = 30
-"""While writes continue, the head is updated only this often."""
+"""While writes continue, the head is updated once per this many segments."""
 
 
 class Tail(NamedTuple):
-    """The end of a span's chain of segments."""
+    """The last segment of a span."""
 
     span: str
     number: int
@@ -65,17 +72,22 @@ class Moment(NamedTuple):
 
 
 class Span(NamedTuple):
+    """A summary of a span, from which a restore is planned."""
+
     name: str
     """``TIMELINE/NUMBER``."""
     bases: list[BaseHeader]
-    """The readable ones, oldest first; without any, possibly the parent's state."""
+    """The readable ones, oldest first. Without any, see ``_parent_as_base``."""
     last_number: int
+    """The number of the last segment, or -1."""
     last: SegmentHeader | None
+    """Its header or, unless ``is_end_intact``, that of the last intact segment."""
     is_end_intact: bool
     problems: list[str]
     time_indexes: range = range(sys.maxsize)
-    """A restore to a time ends at one of these indexes."""
+    """The log indexes at which a restore to a time may end (``clock_steps.py``)."""
     warning: str = ""
+    """Shown after such a restore, if the time occurs more than once."""
 
     @property
     def timeline(self) -> str:
@@ -98,7 +110,10 @@ class Span(NamedTuple):
 
 
 def new_timeline(archive: Archive) -> str:
-    """Return a unique name that sorts last, even if the clock has gone back."""
+    """Return a unique name that begins with the time, and sorts after all others.
+
+    It does so even if the clock has gone back.
+    """
     newest = timeline_names(archive)[-1:]
     time_us = max([now_us(), *(start_time_us(name) + 1000 for name in newest)])
     return f"{_stamp(time_us)}Z-{secrets.token_hex(4)}"
@@ -109,7 +124,10 @@ def start_time_us(timeline: str) -> int:
 
 
 def started_before(timeline: str, time_us: int) -> bool:
-    """Judge by the name, because the retention deletes a timeline's first objects."""
+    """Return whether a timeline started before a time.
+
+    The name decides, because the timeline's first objects may have expired.
+    """
     return timeline < _stamp(time_us)
 
 
@@ -131,7 +149,10 @@ def timeline_names(archive: Archive, folder: str = "") -> list[str]:
 
 
 def is_empty(archive: Archive) -> bool:
-    """Return whether there is proof that the archive has no timeline. It may write."""
+    """Return whether the archive certainly has no timeline. It may write a probe object.
+
+    A wrong "yes" would let an empty member start as a new store.
+    """
     return not timeline_names(archive) and not any(
         map(_TIMELINE.fullmatch, archive.bucket.verified_folders())
     )
@@ -151,11 +172,12 @@ def span_names(archive: Archive, timeline: str) -> list[str]:
 
 
 def base_ids(archive: Archive, span: str) -> list[str]:
+    """Return the IDs of the bases that have a header, oldest first."""
     return list(filter(_BASE.fullmatch, archive.bucket.objects(f"{span}/bases")))
 
 
 def started_bases(archive: Archive, span: str) -> list[str]:
-    """Return the IDs of the bases that have parts."""
+    """Return the IDs of the bases that have parts, even of unfinished uploads."""
     return list(filter(_BASE.fullmatch, archive.bucket.folders(f"{span}/parts")))
 
 
@@ -184,7 +206,10 @@ def is_complete(archive: Archive, span: str, base: BaseHeader) -> bool:
 
 
 def has_expired(archive: Archive, span: str, base: BaseHeader) -> bool:
-    """Return whether a base has gone since it was listed, with the objects it needs."""
+    """Return whether the retention has deleted a base since it was listed.
+
+    If so, a missing part or segment is no sign of damage.
+    """
     if not base.id:  # The parent's state only stands in until there is a base.
         return bool(read_bases(archive, span, []))
     return archive.bucket.get(f"{span}/bases/{base.id}") is None
@@ -202,21 +227,25 @@ def read_head(archive: Archive, span: str, problems: list[str]) -> int:
 
 
 def write_mark(archive: Archive, span: str, number: int) -> None:
-    """Record that a segment was written, without overwriting anything."""
+    """Do the job of the head without overwriting anything."""
     archive.write(f"{span}/marked", Head(number))
     archive.write(f"{span}/marks/{numbered(number)}", Head(number))
 
 
 def read_marks(archive: Archive, span: str) -> list[int]:
     """Return the numbers of a span's marks, in order."""
-    if archive.bucket.get(f"{span}/marked") is None:  # A listing costs more.
+    # Most spans have none, and a GET is cheaper than a listing.
+    if archive.bucket.get(f"{span}/marked") is None:
         return []
     names = archive.bucket.objects(f"{span}/marks")
     return [int(name) for name in names if NUMBER.fullmatch(name)]
 
 
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
-    """Return whether the head shows that a segment that is new to us was written."""
+    """Return whether the head shows that someone else has written segment ``number``.
+
+    The caller must not have moved the head that far itself.
+    """
     return read_head(archive, span, []) >= number
 
 
@@ -246,6 +275,7 @@ def tails(archive: Archive) -> Iterator[Tail]:
 
 
 def read_timeline(archive: Archive, timeline: str) -> list[Span]:
+    """Return a timeline's spans, oldest first, except those that have expired."""
     spans = []
     for name in span_names(archive, timeline):
         problems: list[str] = []
@@ -257,7 +287,12 @@ def read_timeline(archive: Archive, timeline: str) -> list[Span]:
 
 
 def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
-    """Return a base without an ID for a span that starts with its parent's state."""
+    """Return a stand-in base, with an empty ID, if a span can do without a real one.
+
+    A timeline that starts with an empty store, or with a state restored from this
+    archive (``Origin.parent``), can be replayed from there before its first base is
+    complete.
+    """
     if span != span_name(span.partition("/")[0], 1):
         return []
     with suppress(DamagedObjectError):
@@ -272,9 +307,11 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
 def _find_last(
     archive: Archive, span: str, problems: list[str]
 ) -> tuple[int, SegmentHeader | None, bool]:
-    """Return the last number, the last intact header, and whether they agree."""
+    """Return the last segment's number, the last intact header, and ``is_intact``."""
     earlier: list[str] = []
-    while True:  # A problem that is not found twice came from a merge or an expiry.
+    # A merge or an expiry can delete an object under us, so repeat until two attempts
+    # find the same problems.
+    while True:
         found: list[str] = []
         result = _look_for_last(archive, span, found)
         if not found or found == earlier:
@@ -286,11 +323,13 @@ def _find_last(
 def _look_for_last(
     archive: Archive, span: str, problems: list[str]
 ) -> tuple[int, SegmentHeader | None, bool]:
+    """Make one attempt for ``_find_last``."""
     head = max([read_head(archive, span, problems), *read_marks(archive, span)])
     last = max(
         [head, *(file.last for file in list_segment_files(archive, span, head + 1))]
     )
-    # Unlike an empty listing, "not found" cannot be a proxy's page in disguise.
+    # Confirm the end with a GET. A proxy's error page can pass for an empty listing,
+    # but not for "not found".
     for _ in range(SEGMENTS_PER_HEAD):
         if archive.bucket.get(f"{span}/{single(last + 1).path}") is None:
             break
@@ -303,7 +342,7 @@ def _look_for_last(
             return last, header, file == single(last)
         except DamagedObjectError as exc:
             problems.append(str(exc))
-            if file == single(last):
+            if file == single(last):  # Fall back on the earlier ones, newest first.
                 earlier = (
                     p for p in list_segment_files(archive, span) if p.last <= last
                 )

@@ -1,41 +1,55 @@
-"""The objects that a restore of the newest state needs, as their writer sees them."""
+"""Checks that the newest state can still be restored, without restoring it.
+
+The *chain* is the newest base backup of a *span* (a series of uploads without a gap)
+and the *segments* of log entries after it. If one of its objects is lost, so is
+everything later. Reading all of them at every check would cost too much. So a check
+lists them, and reads only some: first those that look wrong, then those that were read
+longest ago.
+"""
 
 from __future__ import annotations
 
-from revstore_archive.objects import Archive, BaseHeader, numbered
+from revstore_archive.buckets import Stat
+from revstore_archive.headers import BaseHeader
+from revstore_archive.objects import Archive, numbered
 from revstore_archive.segment_files import SegmentFile, cover, list_merged
 
 CHECK_BYTES = 16 << 20
+"""A check stops after reading this much."""
 OBJECT_BYTES = 64 << 10
-"""The least that an object counts for, which bounds the number of requests."""
+"""Each object counts as at least this large, which bounds the number of requests."""
 
 
 class Chain:
-    """A base and the segments after it. Every method raises StorageError."""
+    """Paths are relative to the span. Every method raises StorageError."""
 
     def __init__(self, archive: Archive, span: str, base: BaseHeader) -> None:
-        self.archive, self.span, self.base = archive, span, base
+        self.archive = archive
+        self.span = span
+        self.base = base
         self.merged = list_merged(archive, span, base.first_segment)
         self.sizes: dict[str, int] = {}
-        """Lower bounds for the uncompressed sizes, by path."""
+        """Lower bounds for the uncompressed sizes, by path, for ``merging.py``."""
         self._versions: dict[str, str] = {}
-        self._read_in: dict[str, int] = {}
-        """The check that has last read each path."""
+        """Each object's ``Stat.version`` when it was first listed, or last read."""
+        self._last_read: dict[str, int] = {}
+        """The number of the check that last read each object, or 0."""
         self._checks = 0
 
     def files(self, last: int) -> list[SegmentFile]:
+        """Return the objects with the segments from the base up to number ``last``."""
         return list(cover(self.merged, self.base.first_segment, last))
 
     def reload(self) -> bool:
-        """Look for another writer's merges; return whether there were any."""
+        """List the merged segments again; return whether they have changed."""
         known = self.merged
         self.merged = list_merged(self.archive, self.span, self.base.first_segment)
         return self.merged != known
 
     def check(self, last: int) -> None:
-        """List the objects up to segment ``last``, and read ``CHECK_BYTES`` of them.
+        """Check the chain up to segment ``last``.
 
-        A listing only points to the objects to read first. The others are read in turn.
+        Only a read can fail the check, because a listing may be stale or incomplete.
 
         Raises:
             ConfigError: no key decrypts an object.
@@ -44,20 +58,36 @@ class Chain:
         archive, base = self.archive, self.base
         archive.header(f"{self.span}/bases/{base.id}", BaseHeader)
         parts = [f"parts/{base.id}/{numbered(n)}" for n in range(base.parts)]
-        # The parts have one key, so one of them goes ahead of the segments.
+        # All parts have the same key, so reading one of them early tests it. Segments
+        # may each have another, because leaders change.
         paths = [*parts[:1], *(file.path for file in self.files(last)), *parts[1:]]
         listed = archive.bucket.stat(self.span, paths)
-        found = {path: stat.version for path, stat in listed.items()}
-        self._versions = known = {p: self._versions.get(p, v) for p, v in found.items()}
-        self._read_in = read_in = {p: self._read_in.get(p, 0) for p in paths}
-        self.sizes = {p: max(self.sizes.get(p, 0), s.size) for p, s in listed.items()}
+        self._remember(paths, listed)
         self._checks += 1
-        paths.sort(key=lambda p: (p in found and found[p] == known[p], read_in[p]))
+
+        def priority(path: str) -> tuple[bool, int]:
+            is_unchanged = (
+                path in listed and listed[path].version == self._versions[path]
+            )
+            return is_unchanged, self._last_read[path]
+
         budget = CHECK_BYTES
-        for path in paths:
+        for path in sorted(paths, key=priority):
             budget -= max(archive.check(f"{self.span}/{path}"), OBJECT_BYTES)
-            read_in[path] = self._checks
-            if path in found:
-                known[path] = found[path]
+            self._last_read[path] = self._checks
+            if path in listed:
+                self._versions[path] = listed[path].version
             if budget <= 0:
                 return
+
+    def _remember(self, paths: list[str], listed: dict[str, Stat]) -> None:
+        """Add the new objects, and forget those that have left the chain."""
+        self._last_read = {path: self._last_read.get(path, 0) for path in paths}
+        self._versions = {
+            path: self._versions.get(path, stat.version)
+            for path, stat in listed.items()
+        }
+        self.sizes = {
+            path: max(self.sizes.get(path, 0), stat.size)
+            for path, stat in listed.items()
+        }

@@ -1,4 +1,12 @@
-"""S3, Google Cloud Storage and Azure, through obstore."""
+"""Implements ``Bucket`` for S3, Google Cloud Storage and Azure, through obstore.
+
+obstore is a binding of Rust's ``object_store``. This module adds timeouts that suit
+slow links, resumed downloads, and checksums for S3's Object Lock. Its helpers:
+
+- ``cloud_settings.py`` turns the URL into obstore's settings.
+- ``cloud_errors.py`` turns obstore's errors into ours.
+- ``cloud_library.py`` provides an obstore that works after a fork.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +36,19 @@ from revstore_archive.cloud_settings import read_settings
 
 SILENCE_S = 30.0
 """A request fails once the server has sent nothing for this long."""
-UPLOAD_BYTES_PER_S, UPLOAD_BYTES_PER_S_MIN = 64_000, 250
-"""obstore reports no progress of an upload, so it gets the time that a slow link needs.
-Each timeout halves that link's rate."""
+UPLOAD_BYTES_PER_S = 64_000
+"""obstore reports no progress of an upload, so a slow one looks like a stalled one. An
+upload therefore gets the time that it needs at this rate. Each timeout halves the rate.
+"""
+UPLOAD_BYTES_PER_S_MIN = 250
 NO_TIMEOUT = timedelta(days=30)
 RETRIES = 2
 """Few, because the callers retry by themselves."""
 PROBE = "zz-revstore-probe"
-"""Sorts after every timeline."""
+"""An empty object that tests listings. obstore reads any XML or HTML page as an empty
+listing, so only one that shows this object can be trusted. The name sorts last, so a
+listing that has it was not cut short.
+"""
 CHECKSUM = {"checksum_algorithm": "sha256"}
 CHECKSUM_HEADER = "x-amz-checksum"
 
@@ -53,7 +66,9 @@ class CloudBucket(Bucket):
         self._stores: dict[tuple[Any, float, bool], Any] = {}
         self._upload_rate: float = UPLOAD_BYTES_PER_S
         self._has_checksums = settings.has_checksums
-        """Object Lock requires them, but some other S3 servers reject them."""
+        """True if uploads carry a checksum. S3's Object Lock requires one, but some
+        other S3 servers reject it.
+        """
         try:
             self._location = from_url(
                 self.url,
@@ -71,7 +86,7 @@ class CloudBucket(Bucket):
         load_obstore()
 
     def _open(self, obstore: Any, silence_s: float, has_checksums: bool = False) -> Any:
-        """Return a client; each has its own timeouts."""
+        """Return a cached client. Each has a fixed timeout, so there are several."""
         key = obstore, silence_s, has_checksums
         if key not in self._stores:
             location, settings = self._location, self._settings
@@ -88,6 +103,7 @@ class CloudBucket(Bucket):
         return self._stores[key]
 
     def get(self, name: str) -> bytes | None:
+        """Download an object, and resume after each break that follows some progress."""
         chunks: list[bytes] = []
         while True:
             size = sum(map(len, chunks))
@@ -104,21 +120,26 @@ class CloudBucket(Bucket):
                     raise
 
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
+        """Upload an object, with a timeout that fits its size and the link's speed."""
         silence_s, started_at = SILENCE_S, native.monotonic()
+        # Round up by doubling, because each distinct timeout needs its own client.
         while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
             silence_s *= 2
         try:
             is_written = self._put(silence_s, name, data, replace)
         except TransientError:
+            # The timeout of a small object says nothing about the speed of the link.
             is_large = len(data) > SILENCE_S * UPLOAD_BYTES_PER_S_MIN
             if is_large and native.monotonic() - started_at >= silence_s:
                 self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
             raise
+        # After a success, raise the assumed rate again, to half of the measured one.
         rate = len(data) / (native.monotonic() - started_at + 1e-6) / 2
         self._upload_rate = min(max(self._upload_rate, rate), UPLOAD_BYTES_PER_S)
         return is_written
 
     def _put(self, silence_s: float, name: str, data: bytes, replace: bool) -> bool:
+        """Upload once, or twice if the server turns out to require a checksum."""
         mode = "overwrite" if replace else "create"
 
         def send(obstore: Any, has_checksums: bool) -> bool:
@@ -165,6 +186,7 @@ class CloudBucket(Bucket):
         return folders
 
     def _children(self, folder: str) -> tuple[list[str], list[str]]:
+        """Return the names of the subfolders, and those of the objects."""
         with self._request("list") as obstore:
             store = self._open(obstore, SILENCE_S)
             listing = obstore.list_with_delimiter(store, folder or None)
@@ -204,7 +226,9 @@ class CloudBucket(Bucket):
         """Yield this process's obstore, and turn its errors into ours."""
         obstore = load_obstore()
         if self._settings.credentials is not None:
-            self._settings.credentials()  # obstore would hide whether an error may pass.
+            # Fetch the token here: inside obstore, a transient error would lose its
+            # type.
+            self._settings.credentials()
         try:
             yield obstore
         except BaseException as exc:

@@ -1,7 +1,8 @@
-"""Explains obstore's errors, and tells those that may pass from those that will not.
+"""Turns the errors of obstore, the client for cloud buckets, into revstore's.
 
-obstore has one exception for most of them, and names the cause only in a dump of Rust
-values after its message.
+Callers need to know whether a retry may help (``TransientError``). obstore raises one
+exception type for most failures, and names the cause only in a dump of Rust values
+after its message. So this module has to match that text.
 """
 
 from __future__ import annotations
@@ -13,12 +14,17 @@ from revstore_archive.buckets import TransientError
 
 _STATUS = re.compile(r"status code: ((\d{3})[\w ]*)")
 _TRANSIENT_RESPONSE = re.compile(r"^(40[89]|4[29]9|5(?!01|05))|<Code>RequestTimeout<")
+"""Timeouts, conflicts, throttling, and server errors other than "not supported"."""
 _LASTING_CONFLICT = re.compile(r"BlobArchived|BlobImmutable")
+"""Azure's codes for a 409 that no retry will cure."""
 _AZURE_CODE = re.compile(r"<Code>(\w+)<")
 
 
 def explain(action: str, url: str, exc: BaseException) -> StorageError:
-    """Return an error without the original, whose text may contain credentials."""
+    """Return the error for a failed request; ``action`` is a verb such as "read".
+
+    Raise it ``from None``, because the original's text may contain credentials.
+    """
     text = f"cannot {action} {url}: {summary(exc)}"
     details = " ".join(str(exc).split())
     if status := _STATUS.search(details):
@@ -44,6 +50,7 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
         )
     if "HTTP error" not in details:
         return StorageError(text)
+    # The connection has failed. The innermost cause comes last in the dump.
     reasons = re.findall(
         r'(?:message|error): "([^"]+)"|(Incomplete\w+|AlertReceived)', details
     )
@@ -59,10 +66,14 @@ def status_of(exc: BaseException) -> int:
 
 
 def is_taken(scheme: str, exc: BaseException) -> bool:
-    """Return whether a creation's AlreadyExistsError means what it says."""
+    """Return whether an AlreadyExistsError means that the object exists.
+
+    obstore raises it for every status 409, which has other meanings too.
+    """
     if status_of(exc) != 409:
         return True
-    # Elsewhere, it is a concurrent request. Azure also uses it for a container's state.
+    # On S3 and Google, a 409 only means a concurrent request. On Azure, it means that
+    # the blob exists, unless the code is about the container.
     code = _AZURE_CODE.search(str(exc))
     return scheme == "az" and (code is None or code[1].startswith("Blob"))
 
@@ -74,4 +85,5 @@ def summary(exc: BaseException) -> str:
 
 
 def is_panic(exc: BaseException) -> bool:
+    """Return whether an exception is a panic in obstore's Rust code."""
     return type(exc).__name__ == "PanicException"  # It cannot be imported.

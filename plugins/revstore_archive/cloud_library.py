@@ -1,9 +1,11 @@
-"""Gives each process an obstore that works in it.
+"""Makes obstore, the client for cloud buckets, work in a forked process.
 
 obstore's extension module starts one Tokio runtime, and a forked child inherits that
 without its threads: every request would hang, and no timeout would fire. The runtime
-cannot be restarted, but the system's loader takes a copy of the module's file for
-another library, with a runtime of its own. See docs/design/archive.md.
+cannot be restarted. But the dynamic loader treats a copy of the module's file as a
+different library, which starts a runtime of its own. So a child loads such a copy.
+
+See "Forks" in docs/design/archive.md.
 """
 
 from __future__ import annotations
@@ -28,9 +30,9 @@ ADVICE = (
 )
 
 _is_foreign = "obstore" in sys.modules
-"""The application has imported it, and may have done so before a fork."""
+"""True if the application imported obstore first, perhaps before a fork."""
 imported: Any = import_module("obstore")
-"""It can check settings in any process. For requests, use ``load_obstore``."""
+"""The ordinary module. It can check settings, but requests need ``load_obstore``."""
 from_url = imported.store.from_url
 _submodules = {
     name: module
@@ -54,12 +56,13 @@ def load_obstore() -> Any:
 
 
 def _choose(is_forked: bool) -> Any:
+    """Return the ordinary module if it is known to work here, and otherwise a copy."""
     if not is_forked and not _is_foreign:
         return imported
     try:
         return _load_copy()
     except ImportError as exc:
-        if not is_forked:
+        if not is_forked:  # The fork was only a possibility, so try the original.
             return imported
         raise ConfigError(
             "archive: this process was forked from one that has used a bucket, and "
@@ -68,7 +71,7 @@ def _choose(is_forked: bool) -> Any:
 
 
 def _load_copy() -> Any:
-    """Raises: ImportError."""
+    """Load a second copy of the extension module. Raises: ImportError."""
     if sys.platform != "linux":
         # macOS's libraries for certificates and proxies crash in a forked child.
         raise ImportError("that needs Linux")
@@ -82,7 +85,8 @@ def _memory_file() -> tuple[IO[bytes], str]:
     if not hasattr(os, "memfd_create"):  # As in conda-forge's builds.
         raise OSError("no memfd_create")
     handle = os.memfd_create("obstore")
-    # The loader knows a library by its path, so an ancestor's must not be repeated.
+    # The loader recognizes a library by its path, and a parent process may have used
+    # this descriptor number. Each "./" makes the path differ from theirs.
     return open(handle, "wb"), f"/proc/self/fd/{'./' * len(_by_pid)}{handle}"
 
 
@@ -92,6 +96,7 @@ def _temporary_file() -> tuple[IO[bytes], str]:
 
 
 def _load_from(create: Callable[[], tuple[IO[bytes], str]]) -> Any:
+    """Copy the extension to the file that ``create`` opens, and load it from there."""
     extension = native.internal("obstore", imported, "_obstore")
     try:
         file, path = create()

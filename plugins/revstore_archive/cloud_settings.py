@@ -1,7 +1,9 @@
-"""Turns a bucket's URL into obstore's settings. What the URL says wins.
+"""Turns the URL of a cloud bucket into settings for obstore, the client library.
 
-obstore reads the environment itself, prefers some variables to its arguments, and panics
-on some values. So this module checks both, and overrides those variables.
+A URL looks like ``s3://KEY:SECRET@BUCKET/PATH?endpoint=URL&region=NAME``. Whatever it
+sets must win over the environment, or data could go to the wrong server. But obstore
+reads the environment itself, prefers some variables to its arguments, and panics on
+some values. So this module checks both sources, and overrides those variables.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ ENDPOINT_VARIABLES = {
     "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
     "gs": ("GOOGLE_BASE_URL",),
 }
+"""The variables that set an endpoint, in order of precedence."""
 HEADER_VARIABLES = {
     "s3": {
         "access_key_id": ("AWS_ACCESS_KEY_ID",),
@@ -51,6 +54,7 @@ ALIASES = {
     "access_key": "account_key",
     "master_key": "account_key",
 }
+"""Other spellings that obstore accepts for a setting."""
 _CLIENT_SETTINGS = (
     "allow_http allow_invalid_certificates connect_timeout default_content_type "
     "http1_only http2_keep_alive_interval http2_keep_alive_timeout "
@@ -58,6 +62,7 @@ _CLIENT_SETTINGS = (
     "proxy_ca_certificate proxy_excludes proxy_url randomize_addresses read_timeout "
     "root_certificate timeout user_agent"
 )
+"""The settings that obstore takes as options of its HTTP client."""
 
 
 class Settings(NamedTuple):
@@ -65,16 +70,23 @@ class Settings(NamedTuple):
     overrides: dict[str, str]
     """Settings that obstore accepts only in a constructor, and in upper case."""
     client: dict[str, Any]
+    """The options of the HTTP client."""
     credentials: Callable[[], dict[str, Any]] | None
-    """Returns the URL's, which obstore would otherwise mix with the environment's, or
-    those that it cannot read. Raises StorageError."""
+    """Provides the credentials, or is None if obstore should find them itself. It is
+    set for those in the URL, which obstore would otherwise mix with the environment's,
+    and for the kinds of Google credentials that it cannot read. It raises StorageError.
+    """
     has_checksums: bool
     """True if the server is known to accept an upload's checksum."""
 
 
 def check_exact(url: SplitUrl, text: str) -> None:
-    """Raise ConfigError for a URL that a parser could read as another location."""
-    problem, (bucket, *folders) = "", unquote(url.location).rstrip("/").split("/")
+    """Raise ConfigError for a URL that obstore could read as another location.
+
+    ``text`` is the URL as it was typed.
+    """
+    problem = ""
+    bucket, *folders = unquote(url.location).rstrip("/").split("/")
     names = re.findall(r"([^&=]+)[^&]*", text.partition("?")[2])
     twice = [name for name, count in Counter(map(_name, names)).items() if count > 1]
     if re.search(r"[#\\\x00-\x1f\x7f]", url.location):
@@ -96,7 +108,7 @@ def check_exact(url: SplitUrl, text: str) -> None:
 
 
 def read_settings(url: SplitUrl) -> Settings:
-    """Raises: ConfigError, PluginError."""
+    """Return the settings for a URL. Raises: ConfigError, PluginError."""
     scheme = url.scheme
     config = {_name(name): value for name, value in url.query.items()}
     if scheme == "s3" and "token" in config:
@@ -104,7 +116,7 @@ def read_settings(url: SplitUrl) -> Settings:
     if url.user or url.password:
         if scheme not in USER_KEYS:
             raise ConfigError(f"{scheme}:// URLs take no user and password")
-        config.update(zip(USER_KEYS[scheme], url[1:3], strict=True))
+        config.update(zip(USER_KEYS[scheme], (url.user, url.password), strict=True))
     config.pop("bucket", None)
     _check_headers(scheme, config)
     client: dict[str, Any] = {
@@ -115,8 +127,10 @@ def read_settings(url: SplitUrl) -> Settings:
         ca_file = os.environ.get("AWS_CA_BUNDLE")
     if ca_file:
         client["root_certificate"] = read_text(absolute_path(ca_file))
+    # obstore refuses plain HTTP by default, but an http:// address asks for it.
     endpoints = [_set_endpoint(scheme, config), *config.values()]
     client.setdefault("allow_http", any(e.startswith("http://") for e in endpoints))
+    # obstore prefers this variable to the ``endpoint`` setting.
     is_overridden = scheme == "s3" and S3_ENDPOINT in os.environ
     overrides = {S3_ENDPOINT: endpoints[0]} if is_overridden else {}
     credentials: Callable[[], dict[str, Any]] | None = None
@@ -136,18 +150,20 @@ def is_amazon(endpoint: str) -> bool:
 
 
 def _name(setting: str) -> str:
+    """Return a setting's canonical name, without a provider's prefix."""
     name = re.sub("^(aws|google|azure_storage|azure)_", "", unquote(setting).lower())
     return ALIASES.get(name, name)
 
 
 def _check_headers(scheme: str, config: dict[str, str]) -> None:
+    """Reject the values that cannot go into an HTTP header, on which obstore panics."""
     for name, variables in HEADER_VARIABLES.get(scheme, {}).items():
         if name == "session_token" and "access_key_id" in config:
-            variables = ()
+            variables = ()  # The environment's token is not used with the URL's keys.
         values = {variable: os.environ.get(variable, "") for variable in variables}
-        for source, value in (
-            {name: config[name]} if name in config else values
-        ).items():
+        if name in config:
+            values = {name: config[name]}
+        for source, value in values.items():
             if re.search(r"[\x00-\x1f\x7f]|^ | $", value):
                 raise ConfigError(
                     f"archive: {source} has a line break, or a space at an end; remove it "
@@ -156,7 +172,7 @@ def _check_headers(scheme: str, config: dict[str, str]) -> None:
 
 
 def _set_endpoint(scheme: str, config: dict[str, str]) -> str:
-    """Check the endpoint that is in effect, and return it."""
+    """Check the effective endpoint, put it into ``config``, and return it or ""."""
     variables = [name for name in ENDPOINT_VARIABLES[scheme] if name in os.environ]
     if (endpoint := config.pop("endpoint", None)) is not None:
         source = "endpoint"

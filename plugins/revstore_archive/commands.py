@@ -1,4 +1,11 @@
-"""``revstore archive``."""
+"""The command ``revstore archive``: ``list``, ``verify`` and ``keygen``.
+
+This module parses and prints, and ``inspection.py`` does the work. A *timeline* is one
+store's history in the archive, and a *span* is a part of it without gaps. A *base* is a
+full backup, on which a restore replays the later changes.
+
+The docstrings of the commands are their help texts.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +21,13 @@ from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore.interfaces.plugin_tools import format_seconds, split_url, sync_file
 from revstore_archive.catalog import Moment
-from revstore_archive.deployments import deployment_warnings
+from revstore_archive.deployment_choice import deployment_warnings
+from revstore_archive.deployments import deployments_of
 from revstore_archive.inspection import Range, list_ranges, verify_span
 from revstore_archive.keys import new_key
 from revstore_archive.options import open_archive
 from revstore_archive.retry import status_logger
-from revstore_archive.selection import ambiguities, deployments_of, read_spans
+from revstore_archive.selection import ambiguities, read_spans
 from revstore_archive.times import format_time, now_us
 
 _COLUMNS = (
@@ -37,9 +45,11 @@ _timeline = click.option("--timeline", metavar="ID", default="", help="Only this
 
 
 class _Group(click.Group):
+    """Keeps a URL's credentials out of click's usage errors, which quote arguments."""
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        for argument in args:  # Usage errors quote arguments.
-            split_url(argument)
+        for argument in args:
+            split_url(argument)  # This registers its secrets for redaction.
         return super().parse_args(ctx, args)
 
 
@@ -106,8 +116,11 @@ def _cells(moment: Moment) -> tuple[int, str]:
 
 
 def _gaps(ranges: list[Range]) -> Iterator[str]:
+    """Yield a line for each period between two ranges of one store."""
     for before, after in pairwise(ranges):
-        # A cluster continues on a new timeline if it cannot prove that the old is its own.
+        # A cluster starts a new timeline after a long outage, so a gap can also lie
+        # between two. Its log index then goes on, whereas a restored store starts
+        # again.
         is_later = after.first.position.index > before.last.position.index
         is_same_store = before.family and before.family == after.family and is_later
         if before.timeline == after.timeline or is_same_store:
@@ -139,11 +152,16 @@ def verify(
         for span in spans:
             if not span.has_base:
                 text = f"{source.url}/{span.name} has no complete base backup"
-                # An abandoned span is only a part of a gap.
+                # That is only an error in a timeline's last span. An earlier one was
+                # abandoned before its base was complete, and is just part of a gap.
                 is_last = [s for s in spans if s.timeline == span.timeline][-1] is span
-                (problems.append if is_last and not span.bases else tools.warn)(text)
+                if is_last and not span.bases:
+                    problems.append(text)
+                else:
+                    tools.warn(text)
             for reached, hashes, problem in verify_span(source, span, store, scratch):
-                problems += [problem] if problem else []
+                if problem:
+                    problems.append(problem)
                 if reached is not None:
                     newest = f"the newest moment that can be restored is {reached}"
                 if hashes is not None:

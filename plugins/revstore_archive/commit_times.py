@@ -1,7 +1,12 @@
-"""Keeps the times of a member's recent entries across restarts; its log has none.
+"""Keeps the commit times of a member's recent entries across restarts.
 
-The file is not synced. An entry whose time is lost is marked as late, so a restore says
-that its time is uncertain.
+A restore to a time needs the time of each entry, and Raft's log stores none. So the
+times of the *backlog*, the entries in memory that may still need uploading, go to a
+local file. It is a series of ``TimeRecord``s of a fixed size, each with a CRC-32.
+
+The file is not synced, and errors are ignored. An entry whose time is lost gets a later
+one and is marked as *late*: it may have been committed before its recorded time. A
+restore that stops at such an entry warns about it.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ from revstore_archive.backlog import UNKNOWN_REVISION, Backlog
 
 FILE = "archive.times"
 SPARE_RECORDS = 10_000
-"""The file is rewritten once it has this many more than twice the records that it needs."""
+"""The file is rewritten once it has twice the records that it needs, plus this many."""
 
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
@@ -40,28 +45,36 @@ class TimeRecord(NamedTuple):
 
 
 class CommitTimes:
-    """``recall`` runs on the member's thread, and ``save`` on any."""
+    """The file. ``restore_times`` runs on the member's thread, and ``save`` on any."""
 
     def __init__(self, directory: Path | None, backlog: Backlog) -> None:
         self._path = directory and directory / FILE
         self._backlog = backlog
         self._lock = native.Lock()
         self._records: list[TimeRecord] = []
+        """The records of the earlier process."""
         with suppress(OSError):
             self._records = list(_decode(self._path.read_bytes())) if self._path else []
         self._count = len(self._records)
+        """The number of valid records in the file."""
         self._saved_index = self._records[-1].last if self._records else 0
 
     def restore_times(self, batch: CommittedBatch) -> Iterator[CommittedBatch]:
-        """Yield a batch in parts, with the times that an earlier process has saved."""
-        records, entries, done = self._records, batch.entries, 0
+        """Yield a batch, with the times that an earlier process has saved.
+
+        It is split at each record, so that the parts get their revisions back as well.
+        """
+        records, entries = self._records, batch.entries
+        done = 0
         first = batch.end.index + 1 - len(entries)
         if records and first > records[-1].last:
-            records.clear()
+            records.clear()  # The member is past all that the earlier process saw.
         position = bisect_left(records, first, key=lambda record: record.last)
         while done < len(entries) and position < len(records):
             record = records[position]
-            if record.first > first + done:  # Only a later entry's time is known.
+            if record.first > first + done:
+                # These entries have no record. The next time is an upper bound for
+                # them, so they are late. Term 0 skips the comparison below.
                 record = TimeRecord(
                     0, record.first - 1, 0, UNKNOWN_REVISION, record.time_us, True
                 )
@@ -71,7 +84,7 @@ class CommitTimes:
             last, revision = part[-1], UNKNOWN_REVISION
             if last.index == record.last and record.term:
                 if last.term != record.term:
-                    break
+                    break  # The records are from another log.
                 revision = record.revision
             if last.index == batch.end.index:
                 revision = batch.end.revision or revision
@@ -88,29 +101,32 @@ class CommitTimes:
     def save(self) -> None:
         """Add the backlog's new entries to the file. A failure only loses times."""
         with self._lock, suppress(OSError):
-            if (path := self._path) is None:
+            if self._path is None or self._backlog.end.index <= self._saved_index:
                 return
-            if self._backlog.end.index <= self._saved_index:
-                return
-            is_rewrite = self._count > 2 * self._backlog.batch_count + SPARE_RECORDS
-            batches = self._backlog.batches_after(
-                0 if is_rewrite else self._saved_index
-            )
+            is_bloated = self._count > 2 * self._backlog.batch_count + SPARE_RECORDS
+            after = 0 if is_bloated else self._saved_index
+            batches = self._backlog.batches_after(after)
             records = [record for batch in batches for record in _records_of(batch)]
-            if is_rewrite:
-                (partial := path.with_suffix(".new")).write_bytes(_encode(records))
-                partial.replace(path)
-                self._count = 0
+            if is_bloated:
+                self._rewrite(self._path, records)
             else:
-                records = [
-                    record for record in records if record.last > self._saved_index
-                ]
-                path.touch(0o600)
-                with path.open("r+b") as file:
-                    file.truncate(file.seek(self._count * _RECORD_BYTES))
-                    file.write(_encode(records))
-            self._count += len(records)
-            self._saved_index = batches[-1].end.index if batches else self._saved_index
+                self._append(self._path, [r for r in records if r.last > after])
+            if batches:
+                self._saved_index = batches[-1].end.index
+
+    def _rewrite(self, path: Path, records: list[TimeRecord]) -> None:
+        partial = path.with_suffix(".new")
+        partial.write_bytes(_encode(records))
+        partial.replace(path)
+        self._count = len(records)
+
+    def _append(self, path: Path, records: list[TimeRecord]) -> None:
+        path.touch(0o600)
+        with path.open("r+b") as file:
+            # Cut off whatever a crash has left after the last valid record.
+            file.truncate(file.seek(self._count * _RECORD_BYTES))
+            file.write(_encode(records))
+        self._count += len(records)
 
     def close(self) -> None:
         """Save once more, and stop, because the directory is about to be unlocked."""
@@ -120,6 +136,7 @@ class CommitTimes:
 
 
 def _records_of(batch: CommittedBatch) -> Iterator[TimeRecord]:
+    """Yield one record for each run of entries with the same time."""
     done = 0
     for time_us, run in groupby(batch.times_us):
         entries = batch.entries[done : done + len(list(run))]
@@ -133,11 +150,12 @@ def _records_of(batch: CommittedBatch) -> Iterator[TimeRecord]:
 
 
 def _encode(records: list[TimeRecord]) -> bytes:
-    records = (_FIELDS.pack(*record) for record in records)
-    return b"".join(each + _CHECKSUM.pack(zlib.crc32(each)) for each in records)
+    packed = (_FIELDS.pack(*record) for record in records)
+    return b"".join(each + _CHECKSUM.pack(zlib.crc32(each)) for each in packed)
 
 
 def _decode(data: bytes) -> Iterator[TimeRecord]:
+    """Yield the records up to the first torn or damaged one."""
     for start in range(0, len(data) - _RECORD_BYTES + 1, _RECORD_BYTES):
         record = data[start : start + _FIELDS.size]
         if zlib.crc32(record) != _CHECKSUM.unpack_from(data, start + _FIELDS.size)[0]:

@@ -1,41 +1,38 @@
-"""Keeps deployments that share an archive apart, such as production and a drill.
+"""Keeps apart the deployments that share an archive, such as production and a drill.
 
-A timeline belongs to the deployment that its last segment records. Releases before 0.6
-record none; such a timeline belongs to the members at the URLs that its data names.
+A *deployment* is one installation of a store, named by its *token*, the value of
+``--initial-cluster-token``. A *drill* is a trial restore beside the running original.
+A *timeline* is one store's history in the archive. It belongs to the deployment in its
+last segment's header, its *owner*; older headers name none.
+
+A member never writes to another deployment's timeline, even if its disk is a copy from
+there. The difficulty is that etcd needs the token only for a cluster's first start. A
+member with the default token may thus belong to any deployment, and URLs must decide.
+
+A ``Span`` is a part of a timeline, a ``Tail`` is its last segment, and the ``Feed``
+describes the running member. ``deployment_choice.py`` has the rules for restores.
 """
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Collection, Iterator
-from contextlib import suppress
-
-from google.protobuf.message import DecodeError
 from msgspec.structs import replace
 
-from revstore.errors import ConfigError
 from revstore.interfaces.listener import (
     DEFAULT_PEER_URL,
     DEFAULT_TOKEN,
     Deployment,
     Feed,
 )
-from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive.catalog import Span, Tail
-from revstore_archive.objects import Archive, DamagedObjectError, SegmentHeader
-from revstore_archive.options import Target
-from revstore_archive.reader import SpanReader
-from revstore_archive.selection import choices, deployments_of, has_target, reaches
-
-CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
-"""Part of a member's record in a base backup."""
-RECORD_BYTES_MAX = 4096
-SEVERAL = "the archive has timelines of several deployments"
+from revstore_archive.headers import SegmentHeader
 
 
 def may_continue(feed: Feed, last: SegmentHeader) -> bool:
-    """Return whether a member may add to, merge and prune the timeline of a segment."""
+    """Return whether a member may write to the timeline that ends with ``last``.
+
+    ``Feed.has_moved`` is the sign of a copied disk: the member's peer URL differs from
+    the one in its own member list.
+    """
     token = feed.deployment.token
     if last.deployment is None:
         return not feed.has_moved()
@@ -49,7 +46,10 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
 
 
 def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployment:
-    """Return the deployment that a member records in the segment after another."""
+    """Return the deployment for the header of the segment after ``previous``.
+
+    A member without the token keeps the owner that it finds.
+    """
     owner = previous.deployment if previous else None
     if owner is None or owner.token == feed.deployment.token:
         owner = feed.deployment
@@ -58,34 +58,14 @@ def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployme
     return replace(owner, peer_urls=tuple(sorted({*owner.peer_urls, *listed})))
 
 
-def spans_for(
-    archive: Archive, spans: list[Span], deployment: Deployment | None, target: Target
-) -> list[Span]:
-    """Return the spans among which a restore chooses, for a deployment or for none.
-
-    Raises:
-        ConfigError: any of several stores may be the one that is meant.
-        StorageError: the bucket cannot be read.
-    """
-    if not any(deployments_of(spans).values()):
-        return spans
-    problem = SEVERAL
-    if deployment is not None:
-        for timelines in _own_timelines(archive, spans, deployment):
-            own = [span for span in spans if span.timeline in timelines]
-            if any(has_target(span, target) for span in own):
-                _check_one_place(own, deployment, target)
-                return own
-        problem = (
-            f"the archive has no timeline of deployment {deployment.token!r} for this "
-            "restore, but timelines of several others"
-        )
-    _check_one_deployment(archive, spans, target, problem)
-    return spans
+def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
+    """Return each timeline's owner, oldest timeline first."""
+    found: dict[str, Deployment | None] = {span.timeline: None for span in spans}
+    return found | {span.timeline: span.last.deployment for span in spans if span.last}
 
 
 def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
-    """Return the spans that are not known to be another deployment's."""
+    """Return the timelines' spans that are not known to be another deployment's."""
     if deployment.token == DEFAULT_TOKEN:
         return spans  # A restart needs no token, so the flag may have been removed.
     by_timeline = deployments_of(spans)
@@ -99,15 +79,15 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
 
 
 def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
-    """Return the timelines that a member's data must not be behind."""
+    """Return the last segments that ``start_check.py`` compares a member with."""
     former = _former_timelines(feed, tails)
     return [t for t in tails if t.timeline in former or may_continue(feed, t.header)]
 
 
 def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
-    """Return what a store has archived under a token that its flags now leave out.
+    """Return the timelines that a store wrote under a token that its flags now omit.
 
-    A restart needs no token, so its absence does not make a member a copy.
+    A restart needs no token, so leaving it out must not bypass the check at startup.
     """
     has_new_url = feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls
     if has_new_url or feed.deployment.token != DEFAULT_TOKEN:
@@ -122,173 +102,9 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     return set(tokens) if len(set(tokens.values())) == 1 else set()
 
 
-def deployment_warnings(spans: list[Span]) -> list[str]:
-    """Return a warning if a restore would have to name its deployment or timeline."""
-    return [SEVERAL] if len(_rivals(spans)) > 1 else []
-
-
-def other_deployments(spans: list[Span], chosen: str) -> str:
-    """Return a warning if a restored timeline may not be the one that was meant."""
-    recorded = {
-        name: owner.token for name, owner in deployments_of(spans).items() if owner
-    }
-    others = {
-        n: token for n, token in recorded.items() if token != recorded.get(chosen)
-    }
-    if not others:
-        return ""
-    newest = max(others)
-    return (
-        f"restored {_describe(chosen, recorded.get(chosen))}, but the archive also has "
-        f"{_describe(newest, others[newest])}; if that one has the data that you need, "
-        "restore it by its ID"
-    )
-
-
-def _describe(timeline: str, token: str | None) -> str:
-    return f"timeline {timeline}" + (f" of deployment {token!r}" if token else "")
-
-
-def _own_timelines(
-    archive: Archive, spans: list[Span], deployment: Deployment
-) -> Iterator[set[str]]:
-    """Yield the timelines with a deployment's token, and then those at its URLs."""
-    by_timeline = deployments_of(spans)
-    recorded = {name: owner for name, owner in by_timeline.items() if owner}
-    unrecorded = by_timeline.keys() - recorded.keys()
-
-    def unrecorded_after(timeline: str) -> set[str]:
-        last_spans = {
-            span.timeline: span for span in spans if span.bases or span.problems
-        }
-        return {
-            name
-            for name in unrecorded & last_spans.keys()
-            if name > timeline and _has_member(archive, last_spans[name], deployment)
-        }
-
-    if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
-        # After a downgrade, a deployment's newest segments record nothing.
-        yield own | unrecorded_after(max(own))
-    in_place = {
-        n for n, owner in recorded.items() if shares_peer_url(owner, deployment)
-    }
-    yield in_place | unrecorded_after("")
-
-
 def shares_peer_url(first: Deployment, second: Deployment) -> bool:
-    """Two deployments with the same peer URL cannot have run side by side.
+    """Return whether two deployments ran in one place, so that one replaced the other.
 
-    The default URL is no such place, because every machine has it.
+    The default URL does not count, because every machine has it.
     """
     return bool(set(first.peer_urls) & set(second.peer_urls) - {DEFAULT_PEER_URL})
-
-
-def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
-    """Return whether a span's data has a member at a deployment's client URLs."""
-    try:
-        if span.bases:
-            found = _client_urls(SpanReader(archive, span, span.bases[-1]))
-            return any(url in deployment.client_urls for url in found)
-    except ConfigError:  # It has another key.
-        return False
-    except DamagedObjectError:
-        pass
-    return True  # Damage must be reported, not bypassed with older data.
-
-
-def _client_urls(reader: SpanReader) -> Iterator[str]:
-    """Yield the URLs that members have published, in a base backup or after it."""
-    previous = b""
-    for part in reader.parts():
-        for urls in CLIENT_URLS.findall(previous[-RECORD_BYTES_MAX:] + part):
-            with suppress(ValueError):  # A user's value can match too.
-                yield from json.loads(urls)
-        previous = part
-    for _, body in reader.segments():
-        for data in body.requests:
-            yield from _published_urls(data)
-
-
-def _published_urls(data: bytes) -> Collection[str]:
-    try:
-        request = InternalRaftRequest.FromString(data)
-    except DecodeError:
-        return ()
-    return request.cluster_member_attr_set.member_attributes.client_urls
-
-
-def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
-    """Refuse a store from other URLs if an older one has run at the deployment's own.
-
-    The newer one may be a drill that had no token of its own.
-    """
-    fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
-    urls = set(deployment.peer_urls)
-    local = [
-        (timeline, header)
-        for timeline, header in fitting
-        if header.deployment and urls.intersection(header.deployment.peer_urls)
-    ]
-    if not local:
-        return
-    (own_name, own), (newest_name, newest) = local[-1], fitting[-1]
-    is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
-    if newest.deployment and not is_same_store:
-        problem = (
-            "a newer store with this token has run at other peer URLs, as drills do"
-        )
-        raise choices(problem, spans, {own_name, newest_name})
-
-
-def _check_one_deployment(
-    archive: Archive, spans: list[Span], target: Target, problem: str
-) -> None:
-    """Refuse to choose, because a drill looks like a takeover of an idle store."""
-    fitting = [span for span in spans if _fits(span, target)]
-    if len(_rivals(fitting)) > 1 or _has_unrecorded_rival(archive, fitting):
-        raise choices(problem, spans, {span.timeline for span in fitting})
-
-
-def _has_unrecorded_rival(archive: Archive, spans: list[Span]) -> bool:
-    """Return whether the newest timeline without an owner ran at other URLs."""
-    by_timeline = deployments_of(spans)
-    recorded = [owner for owner in by_timeline.values() if owner]
-    unrecorded = [s for s in spans if s.bases and not by_timeline[s.timeline]]
-    if not (recorded and unrecorded):
-        return False
-    span = unrecorded[-1]
-    try:
-        urls = set(_client_urls(SpanReader(archive, span, span.bases[-1])))
-    except (ConfigError, DamagedObjectError):  # It has another key, or is damaged.
-        return True
-    # An embedded store publishes no URLs.
-    return bool(urls) and not any(urls.intersection(o.client_urls) for o in recorded)
-
-
-def _fits(span: Span, target: Target) -> bool:
-    """Return whether a span's own store has passed through the target."""
-    first = span.last.origin.revision if span.last else 0
-    starts_later = target.revision is not None and first > target.revision
-    return reaches(span, target) and not starts_later
-
-
-def _rivals(spans: list[Span]) -> set[str]:
-    """Return the tokens, except those that a store has exchanged for another."""
-    tokens: set[str] = set()
-    newest: dict[str, SegmentHeader] = {}
-    for header in (span.last for span in spans if span.last):
-        if (owner := header.deployment) is None:
-            continue
-        tokens -= {token for token, old in newest.items() if _is_renamed(old, header)}
-        tokens.add(owner.token)
-        newest[owner.token] = header
-    return tokens
-
-
-def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
-    """A restored store has other IDs, and a copy of the disk has other URLs."""
-    assert old.deployment is not None
-    assert new.deployment is not None
-    is_same_store = bool(old.store_ids & new.store_ids)
-    return is_same_store and shares_peer_url(old.deployment, new.deployment)

@@ -1,4 +1,4 @@
-"""Runs a restore's downloads ahead of it, and keeps them until it has succeeded."""
+"""Runs a restore's downloads in parallel, and caches them for a second attempt."""
 
 from __future__ import annotations
 
@@ -20,11 +20,12 @@ K = TypeVar("K")
 T = TypeVar("T")
 
 DOWNLOADS = 6
+"""The number that run at once, which also bounds the objects in memory."""
 PREFIX = ".revstore-download-"
 
 
 def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
-    """Like ``map``, with a few calls running ahead."""
+    """Like ``map``, in order, but with the next few calls running on other threads."""
     running: deque[Future[T]] = deque()
     for key in keys:
         # An executor's threads would delay the exit until a slow download has ended.
@@ -36,9 +37,11 @@ def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
 
 
 class Downloads:
-    """A private directory of objects as they were stored. Nothing here raises.
+    """A cache of downloaded objects, in a directory that outlasts a failed restore.
 
-    A reader verifies each object's checksum, so a torn file is downloaded again.
+    Its name follows from the user and the URL, so the next attempt finds it. A cache
+    must not fail the restore, so nothing here raises. Nor is anything synced: the
+    reader verifies each object's checksum, and downloads a torn one again.
     """
 
     def __init__(self, parent: Path, url: str) -> None:
@@ -47,6 +50,7 @@ class Downloads:
         with suppress(OSError):
             self.path.mkdir(0o700, exist_ok=True)
             status = self.path.lstat()
+            # The name is predictable, so another user may have created it first.
             is_private = stat.S_ISDIR(status.st_mode) and not status.st_mode & 0o077
             self._is_usable = is_private and status.st_uid == os.getuid()
 

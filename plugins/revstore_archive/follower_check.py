@@ -1,7 +1,13 @@
 """Checks, on a follower, that the leader's changes reach the archive.
 
-It reads the archive instead of asking the leader, which may be etcd,
-or may archive to another URL.
+Only the leader uploads. If it lacks ``--archive``, has another URL or is an etcd
+server, there is no backup, and it cannot be asked about that. So a follower reads the
+archive:
+
+    pause --> pick a recent change --> grace period --> look for it in the archive
+      ^                                     ^              |             |
+      |                                     +--- missing: warn           |
+      +------------------------------ found: double the pause -----------+
 """
 
 from __future__ import annotations
@@ -24,7 +30,10 @@ GRACE_S = 20.0
 
 
 class _Change(NamedTuple):
+    """A change that the archive should get."""
+
     request_index: int
+    """The log index of the last request at that time, or 0."""
     revision: int
     time_us: int
 
@@ -38,18 +47,21 @@ class FollowerCheck:
         self._backlog = backlog
         self._grace_s = GRACE_S + 2 * options.interval_s
         self._change: _Change | None = None
+        """The change to look for at ``_look_at``, or None until ``_pick_at``."""
         self._picked_index = 0
         self._term = 0
         self._pause_s = self._grace_s
         self._pick_at = self._look_at = self._warned_at = -inf
         self.misses = 0
+        """The looks that have found nothing; they count as failures in the metrics."""
         self.missing_since_us: int | None = None
         """The time of a change that the archive lacks, although it is overdue."""
 
     def step(self, is_draining: bool) -> bool:
-        """See ``Worker``. Raises: StorageError."""
+        """Pick or look for a change, if that is due. Raises: StorageError."""
         now = native.monotonic()
-        if self._backlog.end.term != self._term:  # A new leader may have other flags.
+        # A new leader may have other flags, so start again without a pause.
+        if self._backlog.end.term != self._term:
             self._term = self._backlog.end.term
             self._pause_s = self._grace_s
             self._pick_at = now
@@ -65,18 +77,21 @@ class FollowerCheck:
         return False
 
     def _pick(self) -> _Change | None:
+        """Return the newest change, or None if there is none since the last pick."""
         end = self._backlog.end
         if end.index == self._picked_index:
             return None
         self._picked_index = end.index
-        # A leader does not upload an election's entry by itself.
+        # Look for the last request, not the last entry: a leader does not upload an
+        # election's empty entry until a request follows.
         request = self._backlog.last_request(end.index)
         return _Change(request[0] if request else 0, end.revision, now_us())
 
     def _look_for(self, change: _Change, now: float) -> None:
         if self._is_archived(change):
             self._change = self.missing_since_us = None
-            # Requests cost money, but one success may be a deposed leader's last upload.
+            # Requests cost money, so look less and less often. One success is not
+            # enough to stop, because it may have been a deposed leader's last upload.
             self._pick_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, self._options.check_interval_s)
             return
@@ -93,6 +108,7 @@ class FollowerCheck:
             )
 
     def _is_archived(self, change: _Change) -> bool:
+        """Return whether this store's uploads have reached a change."""
         ids = self._feed.store_ids()
         return any(
             tail.header.store_ids & ids

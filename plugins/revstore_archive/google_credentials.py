@@ -1,7 +1,8 @@
-"""Google's application default credentials of the types that obstore does not read.
+"""Gets tokens for ``gs://`` from the kinds of credentials file that obstore cannot read.
 
-These are the files of workload and workforce identity federation, and of gcloud's
-impersonation. google-auth turns them into tokens.
+obstore, the client for cloud buckets, reads the files of service accounts and users.
+Google's application default credentials can also be those of workload or workforce
+identity federation, or of gcloud's impersonation. google-auth turns these into tokens.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class GoogleTokens:
         self._path = path
         self._lock = native.Lock()
         self._status = 0
-        """Of the token service's last response."""
+        """The HTTP status of the token service's last response."""
         try:
             with warnings.catch_warnings():
                 # It warns against files from strangers, but this one is the operator's.
@@ -69,7 +70,7 @@ class GoogleTokens:
         self._status = 0
         try:
             self._credentials.refresh(self._request)
-        except Exception as exc:  # So does a malformed response.
+        except Exception as exc:  # A malformed response raises all kinds.
             text = f"cannot get a token with {self._path}: {summary(exc)}"
             if isinstance(exc, self._auth.exceptions.TransportError):
                 cause = "the token service is unreachable"
@@ -80,7 +81,7 @@ class GoogleTokens:
             raise StorageError(text) from None
 
     def _request(self, *arguments: Any, **options: Any) -> Any:
-        """Note the status, which google-auth's errors leave out."""
+        """Send a request for google-auth, and note the status, which it hides."""
         send = self._auth.transport.requests.Request()
         response = send(*arguments, **options | {"timeout": TIMEOUT_S})
         self._status = response.status
@@ -88,9 +89,9 @@ class GoogleTokens:
 
 
 def find_tokens(config: dict[str, str]) -> GoogleTokens | None:
-    """Return None if obstore finds the credentials itself.
+    """Return a token provider, or None if obstore can find the credentials itself.
 
-    Raises: ConfigError, PluginError.
+    ``config`` has the settings from the URL. Raises: ConfigError, PluginError.
     """
     if any(name.startswith("service_account") for name in config):
         return None

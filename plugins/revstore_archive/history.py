@@ -1,4 +1,15 @@
-"""Restores a moment of an archive."""
+"""Restores an archive to a *target*: a revision, a time, or the newest state.
+
+A *timeline* is one store's history in the archive. A *span* is a part of it without
+gaps: *base backups*, and *segments* with the log entries after them. A restore has
+three steps:
+
+1. Plan: choose the span (``deployment_choice.py``, ``selection.py``).
+2. Load the last base before the target, and replay the entries up to it (``reader.py``).
+   If a base is damaged, try an older one. If it expires meanwhile, plan again.
+3. Collect warnings about whatever the result may lack. After a failure, name the newest
+   moment that can be restored instead.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +22,18 @@ from revstore.errors import ConfigError, CorruptionError, StorageError
 from revstore.hookspecs import DEPLOYMENT
 from revstore.interfaces.listener import Deployment, History, LogPosition, Replayer
 from revstore_archive.catalog import Span, has_expired
-from revstore_archive.clocks import resolve_time
-from revstore_archive.deployments import other_deployments, spans_for
+from revstore_archive.clock_steps import resolve_time
+from revstore_archive.deployment_choice import other_deployments, spans_for
 from revstore_archive.downloads import Downloads
-from revstore_archive.families import families
-from revstore_archive.objects import BaseHeader, DamagedObjectError, Origin, Parent
+from revstore_archive.families import families, later_writes
+from revstore_archive.headers import BaseHeader, Origin, Parent
+from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
 from revstore_archive.reader import Progress, SpanReader
 from revstore_archive.retry import status_logger
 from revstore_archive.selection import (
     choose_span,
     lacks_base,
-    later_writes,
     newest_time_us,
     origins,
     read_spans,
@@ -31,6 +42,7 @@ from revstore_archive.selection import (
 from revstore_archive.times import format_time
 
 PLANS_MAX = 5
+"""The number of attempts, if the base of each expires while it is being read."""
 
 
 class _ExpiredError(Exception):
@@ -38,10 +50,13 @@ class _ExpiredError(Exception):
 
 
 class ArchivedHistory(History):
-    """See ``History``."""
+    """One restore. Creating it makes the plan; see ``History`` for the rest."""
 
     def __init__(self, url: str, values: Values, *, is_automatic: bool = False) -> None:
-        """Raises: ConfigError, PluginError, StorageError, UsageError."""
+        """``values`` has the flags. ``is_automatic`` is set for ``--restore-if-empty``.
+
+        Raises: ConfigError, PluginError, StorageError, UsageError.
+        """
         self._is_automatic = is_automatic
         self._target = parse_target(values)
         self._log_status = status_logger()
@@ -75,6 +90,7 @@ class ArchivedHistory(History):
         archive = self._archive
         if not archive.bucket.is_remote:
             return self._replay_plans(replayer, scratch, progress)
+        # Keep the downloads, so that a second attempt need not repeat them.
         archive.downloads = downloads = Downloads(scratch.parent, archive.url)
         try:
             description = self._replay_plans(replayer, scratch, progress)
@@ -100,7 +116,11 @@ class ArchivedHistory(History):
         )
 
     def _starts(self) -> Iterator[tuple[Span, BaseHeader]]:
-        """Yield the bases that lead to the target, best first."""
+        """Yield the bases that lead to the target, best first.
+
+        The last resort is a base in a later span that has exactly the target's
+        revision.
+        """
         yield from ((self._span, base) for base in self._bases)
         for span in self._spans[self._spans.index(self._span) + 1 :]:
             for base in span.bases if span.timeline == self._span.timeline else ():
@@ -108,12 +128,17 @@ class ArchivedHistory(History):
                     yield span, base
 
     def _replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
-        problems, has_broken_log = list(self._span.problems), False
-        errors: list[ConfigError] = []
+        """Try the bases in turn, and return the description of the first success."""
+        problems = list(self._span.problems)
+        key_errors: list[ConfigError] = []
+        has_broken_log = False
         for span, base in self._starts():
+            # An older base needs the same segments, and more. Only a base at the target
+            # itself can do without them.
             if has_broken_log and base.position.revision != self._target.revision:
-                continue  # An older base needs the same segments, and more.
-            reader, is_loaded = SpanReader(self._archive, span, base), False
+                continue
+            reader = SpanReader(self._archive, span, base)
+            is_loaded = False
             try:
                 reader.load(replayer, scratch, progress)
                 is_loaded = True
@@ -122,17 +147,22 @@ class ArchivedHistory(History):
                 if has_expired(self._archive, span.name, base):
                     raise _ExpiredError from exc
                 problems.append(str(exc))
-                errors += [exc] if isinstance(exc, ConfigError) else []
-                # Up to the last intact entry's time, the next segment adds nothing.
-                if not is_loaded or self._target.time_us != reader.moment.time_us:
-                    has_broken_log |= is_loaded
+                if isinstance(exc, ConfigError):
+                    key_errors.append(exc)
+                if not is_loaded:
+                    continue
+                # If the target is the time of the last intact entry, as ``_advice``
+                # suggests, the damaged segment is not needed.
+                if self._target.time_us != reader.moment.time_us:
+                    has_broken_log = True
                     continue
             if self._is_reached(reader):
                 problems += reader.problems
                 return self._finish(span, base, reader, [*dict.fromkeys(problems)])
             has_broken_log = True
-        if errors:
-            raise errors[0]
+        # A missing key is easy to put right, so it must not be reported as damage.
+        if key_errors:
+            raise key_errors[0]
         if not self._span.has_base:
             problems.append(f"{self._archive.url}/{lacks_base(self._span)}")
         raise self._error(problems)
@@ -140,16 +170,18 @@ class ArchivedHistory(History):
     def _finish(
         self, span: Span, base: BaseHeader, reader: SpanReader, problems: list[str]
     ) -> str:
+        """Set ``note`` and ``warnings`` after a success, and return the description."""
         revision, time_us, _ = self._target
-        position, is_newest = reader.moment.position, revision is None is time_us
+        position = reader.moment.position
         parent = Parent(
             span.name,
             position.index,
             position.revision,
-            is_newest,
+            was_newest=revision is None and time_us is None,
             drops_nospace=True,
             is_automatic=self._is_automatic,
         )
+        # The new store keeps this note, and starts its own timeline with it.
         if origin := origins(self._spans).get(span.timeline):
             restored = Origin(origin.family, parent.revision, parent=parent)
             self.note = msgspec.json.encode(restored).decode()
@@ -177,12 +209,14 @@ class ArchivedHistory(History):
         return self._describe(reader)
 
     def _later_writes(self) -> str:
+        """Return a warning if the timeline began with a restore that missed writes."""
         origin = origins(self._spans).get(self._span.timeline, Origin())
         timeline = origin.parent.span.partition("/")[0] if origin.parent else ""
         ends = [s.last for s in self._spans if s.timeline == timeline and s.last]
         return later_writes(origin, ends[-1]) if ends else ""
 
     def _given_up(self) -> str:
+        """Return a warning if the timeline began with ``--force-new-cluster``."""
         by_timeline = origins(self._spans)
         family = by_timeline.get(self._span.timeline, Origin()).succeeds
         names = [
@@ -196,16 +230,23 @@ class ArchivedHistory(History):
         )
 
     def _should_stop(self, position: LogPosition, next_time_us: int) -> bool:
+        """Return whether the replay ends at ``position``, before the next entry."""
         revision, time_us, _ = self._target
         if revision is not None:
             return position.revision >= revision
-        timed = self._span.time_indexes
-        if time_us is None or position.index < timed.start:
+        # If the clock was set back, only these entries have times that compare with
+        # ours.
+        indexes = self._span.time_indexes
+        if time_us is None or position.index < indexes.start:
             return False
-        return next_time_us > time_us or position.index + 1 >= timed.stop
+        return next_time_us > time_us or position.index + 1 >= indexes.stop
 
     def _is_reached(self, reader: SpanReader) -> bool:
-        """Return False if the segments end before a damaged base that has the target."""
+        """Return whether a replay that ended without an error has reached the target.
+
+        It may not have if it began at an older base, and the segments end before the
+        best one.
+        """
         position, bases = reader.moment.position, self._bases
         if self._target.revision is not None:
             return position.revision == self._target.revision
@@ -231,6 +272,7 @@ class ArchivedHistory(History):
         return CorruptionError("\n".join([*dict.fromkeys(problems), advice]))
 
     def _advice(self, span: Span) -> str:
+        """Return the options that restore the newest intact moment of a span, or ""."""
         for base in self._bases if span is self._span else span.bases[::-1]:
             reader = SpanReader(self._archive, span, base)
             if moment := reader.last_intact():

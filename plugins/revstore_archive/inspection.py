@@ -1,4 +1,12 @@
-"""Lists an archive's restorable ranges, and verifies them."""
+"""Does the work of ``revstore archive list`` and ``revstore archive verify``.
+
+Both look at one *span* at a time: a part of a *timeline*, one store's history, that was
+uploaded without a gap. It has *base backups*, and numbered *segments* with the log
+entries after them. Listing goes by the objects' names, and verifying restores them.
+
+The leader may expire objects meanwhile. So before a missing object is reported, its
+base is checked: if that has gone too, nothing is wrong.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +18,8 @@ from typing import NamedTuple
 from revstore.errors import CorruptionError
 from revstore.interfaces.listener import Replayer, StateHashes
 from revstore_archive.catalog import Moment, Span, has_expired, is_complete
-from revstore_archive.objects import (
-    Archive,
-    BaseHeader,
-    DamagedObjectError,
-    SegmentHeader,
-)
+from revstore_archive.headers import BaseHeader, SegmentHeader
+from revstore_archive.objects import Archive, DamagedObjectError
 from revstore_archive.reader import SpanReader
 from revstore_archive.segment_files import (
     SegmentFile,
@@ -26,17 +30,19 @@ from revstore_archive.segment_files import (
 
 
 class Range(NamedTuple):
-    """Moments that can all be restored."""
+    """A period in which every moment can be restored. A lost segment ends it."""
 
     timeline: str
     first: Moment
     last: Moment
     bases: int
+    """The number of base backups in it."""
     family: str
+    """Equal for a store's timeline and those of the stores restored from it."""
 
 
 class VerifyResult(NamedTuple):
-    """The result of restoring one base, and the segments up to the next one."""
+    """The result of restoring one base, and replaying the entries up to the next one."""
 
     reached: Moment | None
     hashes: StateHashes | None
@@ -44,10 +50,11 @@ class VerifyResult(NamedTuple):
 
 
 def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range]:
-    """Return a span's ranges, judging by the objects' names. Raises: StorageError."""
+    """Return a span's ranges; add its damage to ``problems``. Raises: StorageError."""
     stored = list_segment_files(archive, span.name)
     ranges: list[Range] = []
-    missing, family = -1, span.last.origin.family if span.last else ""
+    family = span.last.origin.family if span.last else ""
+    missing = -1  # The number of the first segment that the current range lacks.
     for base in span.bases:
         if base.id and not is_complete(archive, span.name, base):
             if not has_expired(archive, span.name, base):
@@ -55,6 +62,7 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
                 problems.append(f"{archive.url}/{parts} has missing objects")
             continue
         start = Moment(base.position, base.time_us)
+        # A base beyond the end of the current range starts a new one.
         if base.first_segment > missing:
             needed = cover(stored, base.first_segment, span.last_number)
             files = list(takewhile(stored.__contains__, needed))
@@ -67,6 +75,7 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
                 problems.append(str(archive.damaged(name, "is missing")))
             end = _last_moment(archive, span, files, problems) or start
             ranges.append(Range(span.timeline, start, end, 0, family))
+        # A base can be ahead of the segments.
         last = max(ranges[-1].last, start, key=lambda moment: moment.position.index)
         bases = ranges[-1].bases + bool(base.id)
         ranges[-1] = ranges[-1]._replace(last=last, bases=bases)
@@ -78,6 +87,7 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
 def _last_moment(
     archive: Archive, span: Span, files: list[SegmentFile], problems: list[str]
 ) -> Moment | None:
+    """Return the end of the last of these files that is intact."""
     for file in reversed(files):
         header = span.last
         try:
@@ -130,6 +140,10 @@ def _verify_replay(
 
 
 def _compare(span: Span, hashes: StateHashes, base: BaseHeader) -> None:
+    """Raise CorruptionError unless a state matches a base's hashes.
+
+    A base without an ID only stands in for the span's first state, and has none.
+    """
     if base.id and hashes != base.hashes:
         raise CorruptionError(
             f"restoring {span.name} gives {hashes}, but the store had {base.hashes}"

@@ -1,4 +1,7 @@
-"""Encryption in the age format, through pyrage."""
+"""Encrypts the archive's objects in the age format (age-encryption.org), through pyrage.
+
+The keys come from ``--archive-key-file``. pyrage is optional, so it is imported on use.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +12,15 @@ from revstore.errors import ConfigError, PluginError
 from revstore.interfaces.plugin_tools import install_hint, read_text
 
 AGE_MAGIC = b"age-encryption.org/"
+"""The start of all encrypted data."""
 
 
 class KeyFile:
-    """An age identity file. The first key encrypts, and all of them decrypt."""
+    """An age identity file: secret keys, one to a line.
+
+    The first key encrypts, and all of them decrypt. So a key is rotated by putting the
+    new one first.
+    """
 
     def __init__(self, path: Path) -> None:
         """Raises: ConfigError, PluginError."""

@@ -1,7 +1,15 @@
-"""Decides where a member's entries belong in the archive.
+"""Decides whether a span in the archive is part of this member's own history.
 
-Equal store IDs prove nothing, because a copy of a data directory has them too. The
-proof that a segment is a member's own is the same entries in its backlog, or its uploads.
+A *span* is a series of uploaded *segments* of log entries, with *base backups* to
+replay them on. Its *tail* is the last segment. The *backlog* has the member's recent
+entries.
+
+Raft's log matching, an equal index and term, is not enough here. A copy of a data
+directory has the same store IDs, and goes on to use the same indexes and terms for
+other requests. So a tail counts as the member's own only on one of two grounds:
+
+- The backlog has the same entries.
+- The member has recorded it as its own earlier (``upload_record.py``).
 """
 
 from __future__ import annotations
@@ -14,7 +22,8 @@ from revstore.interfaces.listener import Feed
 from revstore_archive import catalog
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
-from revstore_archive.objects import NO_ENTRIES, Archive, SegmentBody
+from revstore_archive.headers import NO_ENTRIES, SegmentBody
+from revstore_archive.objects import Archive
 from revstore_archive.segment_files import read_segment_file, single
 from revstore_archive.upload_record import UploadRecord
 
@@ -23,17 +32,22 @@ class Relation(Enum):
     """A span's relation to a member's history."""
 
     CONTIGUOUS = auto()
-    """The backlog continues it."""
+    """It is this member's, and the backlog has all entries after it."""
     GAP = auto()
-    """It is this member's, but entries are missing, or it cannot be extended."""
+    """It is this member's, but cannot be continued: entries after it are no longer in
+    the backlog, or it is closed, has another key, or may restore to other data.
+    """
     DAMAGED = auto()
     """It is this member's, but its last segments are lost."""
     UNKNOWN = auto()
-    """It ends too far back to tell."""
+    """It ends before the backlog begins, and the member has no record of it."""
     DIVERGED = auto()
+    """It has entries that the member lacks."""
 
-
-NO_PROOF = (Relation.UNKNOWN, Relation.DIVERGED)
+    @property
+    def is_own(self) -> bool:
+        """True if the span is known to be part of this member's history."""
+        return self not in (Relation.UNKNOWN, Relation.DIVERGED)
 
 
 class LogMatcher:
@@ -55,39 +69,50 @@ class LogMatcher:
     def has_diverged(self, tail: Tail) -> bool:
         """Return whether a span's segments have entries that the member lacks.
 
-        Unlike ``relation``, this ignores the bases, which a leader may add at any time.
+        Unlike ``relation``, this ignores the bases. A leader may add one at any time,
+        and a follower would then seem to be behind.
         """
         backlog = self._backlog
         if self._is_ahead(tail):
             return True
-        is_held = tail.header.end.index > backlog.start_index
-        return is_held and not backlog.continues(
-            tail.header, self._body(tail) or NO_ENTRIES
-        )
+        if tail.header.end.index <= backlog.start_index:
+            return False  # There are no entries to compare.
+        return not backlog.continues(tail.header, self._body(tail) or NO_ENTRIES)
 
     def relation(self, tail: Tail) -> Relation:
+        """Compare a span's last segment and its base backups with the member's log."""
         backlog, end = self._backlog, tail.header.end
         if self._is_ahead(tail):
             return Relation.DIVERGED
-        body, start_index = self._body(tail), backlog.start_index
+        body = self._body(tail)
+        start_index = backlog.start_index
         if not backlog.continues(tail.header, body or NO_ENTRIES):
-            if end.index > backlog.start_index:
+            if (
+                end.index > backlog.start_index
+            ):  # We have these entries, and they differ.
                 return Relation.DIVERGED
             if not self._uploads.has(tail.span, tail.header):
                 return Relation.UNKNOWN
+        # A base can be ahead of the segments, and may then have a copy's entries.
         bases = catalog.read_bases(self._archive, tail.span, [])
         for position in (base.position for base in bases):
-            if position.index > end.index and not (
-                backlog.has(position) or self._uploads.covers(tail.span, position.index)
-            ):
-                is_held = position.index > start_index
-                return Relation.DIVERGED if is_held else Relation.UNKNOWN
+            if position.index <= end.index or backlog.has(position):
+                continue
+            if not self._uploads.covers(tail.span, position.index):
+                is_in_backlog = position.index > start_index
+                return Relation.DIVERGED if is_in_backlog else Relation.UNKNOWN
+        # The span is ours. A base that starts beyond the tail shows that segments are
+        # lost.
         if not tail.is_intact or any(b.first_segment > tail.number + 1 for b in bases):
             return Relation.DAMAGED
         if body is None or tail.header.is_sealed or end.index < start_index:
             return Relation.GAP
-        # If the operator keeps an outvoted member's data, that needs a base of its own.
-        return Relation.GAP if self._uploads.was_outvoted else Relation.CONTIGUOUS
+        # The member's data has differed from the majority's, despite equal entries. If
+        # the operator keeps it, replaying the span would not give it: it needs a new
+        # base.
+        if self._uploads.was_outvoted:
+            return Relation.GAP
+        return Relation.CONTIGUOUS
 
     def _is_ahead(self, tail: Tail) -> bool:
         end, own = tail.header.end, self._backlog.end
@@ -96,6 +121,7 @@ class LogMatcher:
         )
 
     def _body(self, tail: Tail) -> SegmentBody | None:
+        """Return the tail's entries, or None if it is damaged or has another key."""
         try:
             if tail.is_intact:
                 return read_segment_file(self._archive, tail.span, single(tail.number))[

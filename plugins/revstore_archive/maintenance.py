@@ -1,4 +1,13 @@
-"""Proves that the writer's span restores, merges its segments, and deletes the rest.
+"""Looks after what the leader has uploaded: checks it, merges it, and expires it.
+
+The leader writes to a *span*: numbered *segments* of log entries, and *base backups* to
+replay them on. The *chain* is the newest base and the segments after it, which is all
+that a restore of the newest state needs. Each step does what is due, in this order:
+
+1. Delete the parts of base backups whose upload was abandoned.
+2. Check the chain (``chain.py``). If it is damaged, ask ``bases.py`` for a new base.
+3. After a passed check, and only then, delete what has expired (``retention.py``).
+4. Merge small segments (``merging.py``).
 
 It has its own thread, so nothing that it does can delay an upload.
 """
@@ -13,6 +22,7 @@ from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
 from revstore_archive.bases import BaseUploader
 from revstore_archive.chain import Chain
+from revstore_archive.headers import BaseHeader
 from revstore_archive.merging import Merger
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Options
@@ -42,58 +52,75 @@ class Maintenance:
         self._retention = retention
         self._current = current
         self._writer_state: WriterState | None = None
+        """The state for which ``_chain`` was made."""
         self._chain: Chain | None = None
         self._check_at = self._warned_at = -inf
         self._merged_to = -1
-        """No merge is due before the head has moved from here."""
+        """The value of ``WriterState.head`` at which nothing was left to merge."""
         self._is_new_chain = False
+        """True until the chain has been searched for interrupted merges."""
         self._swept: tuple[WriterState, int] | None = None
+        """The state and ``BaseUploader.abandoned`` at the last deletion of parts."""
         self.damage_count = 0
+        """The number of chains that were found damaged."""
         self.checked_us = 0
+        """The Unix time of the last check that passed."""
 
     def step(self) -> bool:
-        """Do one piece of work; return whether there may be more."""
+        """Do what is due; return whether there may be more."""
         if (state := self._current()) is None:
             return False
         # Abandoned parts go first, because they may take the room for the next base.
-        if (attempt := (state, self._bases.abandoned)) != self._swept:
-            self._swept = attempt
-            archive, span, bases = self._options.archive, state.span, self._bases
-            self._clean_up(
-                lambda: delete_unfinished(archive, span, lambda: bases.uploading)
-            )
+        self._delete_abandoned_parts(state)
         if (base := state.base) is None or base is state.broken_base:
-            return False
-        chain = self._chain
+            return False  # Wait for a new base.
         try:
-            if (
-                chain is None
-                or state is not self._writer_state
-                or chain.base is not base
-            ):
-                self._chain = chain = Chain(self._options.archive, state.span, base)
-                self._merger, self._is_new_chain = Merger(chain), True
-                self._writer_state, self._check_at, self._merged_to = state, -inf, -1
-            while state.sizes:
-                number, size = state.sizes.popleft()
-                chain.sizes[single(number).path] = size
-            is_due = native.monotonic() >= self._check_at
-            if is_due and not self._check(state, chain):
+            chain = self._update_chain(state, base)
+            is_check_due = native.monotonic() >= self._check_at
+            if is_check_due and not self._check(state, chain):
                 return False
         except BaseException:
+            # A check that cannot run has not passed, so the lag metric starts to grow.
             state.unchecked_since_us = state.unchecked_since_us or now_us()
             raise
-        if is_due:
-            self._clean_up(lambda: self._tidy(chain))
-        return self._merge(state, chain) or is_due
+        if is_check_due:
+            self._clean_up(lambda: self._delete_unneeded(chain))
+        return self._merge(state, chain) or is_check_due
+
+    def _delete_abandoned_parts(self, state: WriterState) -> None:
+        """Look for them once for each new state, and after each failed upload."""
+        bases = self._bases
+        if (occasion := (state, bases.abandoned)) == self._swept:
+            return
+        self._swept = occasion
+        archive, span = self._options.archive, state.span
+        self._clean_up(
+            lambda: delete_unfinished(archive, span, lambda: bases.uploading)
+        )
+
+    def _update_chain(self, state: WriterState, base: BaseHeader) -> Chain:
+        """Return the chain from ``base``. A new one is checked at once."""
+        chain = self._chain
+        if chain is None or state is not self._writer_state or chain.base is not base:
+            self._chain = chain = Chain(self._options.archive, state.span, base)
+            self._merger = Merger(chain)
+            self._writer_state = state
+            self._is_new_chain = True
+            self._check_at = -inf
+            self._merged_to = -1
+        while state.sizes:
+            number, size = state.sizes.popleft()
+            chain.sizes[single(number).path] = size
+        return chain
 
     def _check(self, state: WriterState, chain: Chain) -> bool:
-        """Return whether the span restores; if not, ask for a new base."""
+        """Return whether the chain is intact; if not, ask for a new base."""
         while True:
             try:
                 chain.check(state.tail.number)
                 break
             except (ConfigError, DamagedObjectError) as exc:
+                # A segment is also missing if another leader has merged it.
                 if not chain.reload():
                     self._on_damage(state, chain, exc)
                     return False
@@ -107,8 +134,11 @@ class Maintenance:
         return True
 
     def _on_damage(self, state: WriterState, chain: Chain, problem: Exception) -> None:
+        """Mark the chain as broken, which makes ``BaseUploader`` replace it."""
+        # Any change since the base may be lost, so the lag counts from there.
         since_us = state.unchecked_since_us or now_us()
         state.unchecked_since_us = min(since_us, chain.base.time_us)
+        # If another member writes here now, it may simply have expired our base.
         if catalog.is_overtaken(chain.archive, chain.span, state.tail.number + 1):
             state.is_overtaken = True
         else:
@@ -120,9 +150,11 @@ class Maintenance:
         state.broken_base = chain.base
 
     def _merge(self, state: WriterState, chain: Chain) -> bool:
+        """Try one merge; return whether another may be due."""
         if (head := state.head) == self._merged_to:
             return False
-        self._merged_to = head  # After a failure, too, wait for the next head.
+        # Set first, so that a failed merge is retried only once the head has moved.
+        self._merged_to = head
         try:
             if not self._merger.merge(head):
                 return False
@@ -134,7 +166,7 @@ class Maintenance:
         self._clean_up(self._merger.delete_replaced)
         return True
 
-    def _tidy(self, chain: Chain) -> None:
+    def _delete_unneeded(self, chain: Chain) -> None:
         if self._is_new_chain:
             self._is_new_chain = False
             self._merger.find_leftovers()
@@ -142,7 +174,10 @@ class Maintenance:
         self._merger.delete_replaced()
 
     def _clean_up(self, delete: Callable[[], None]) -> None:
-        """Run a deletion. Credentials that may not delete are a usual precaution."""
+        """Run a deletion, and only warn if it fails.
+
+        It is a usual precaution to give a backup credentials that may not delete.
+        """
         try:
             delete()
         except StorageError as exc:

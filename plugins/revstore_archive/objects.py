@@ -1,53 +1,54 @@
-"""The archive's objects: their names, headers and envelope.
+"""Reads and writes the archive's objects, with their checksums and encryption.
 
-::
+A *timeline* is one store's history, and a *span* is a part of it without gaps. A span
+has *base backups*, full copies of the store, and numbered *segments* with log entries::
 
-    TIMELINE/SPAN/log/NUMBER        a segment; number 0 has no entries
-    TIMELINE/SPAN/merged/LAST-FIRST the segments with these numbers, as one
-    TIMELINE/SPAN/head              the number of a recent segment
-    TIMELINE/SPAN/marks/NUMBER      the same, if the bucket refuses to overwrite the head
-    TIMELINE/SPAN/marked            says that the span has marks
-    TIMELINE/SPAN/bases/ID          a base backup's header, written after its parts
-    TIMELINE/SPAN/parts/ID/NUMBER   a piece of a file in etcd's snapshot format
+    TIMELINE/SPAN/log/NUMBER         a segment; number 0 has no entries
+    TIMELINE/SPAN/merged/LAST-FIRST  the segments with these numbers, as one object
+    TIMELINE/SPAN/head               the number of a recent segment
+    TIMELINE/SPAN/marks/NUMBER       the same, if the head cannot be overwritten
+    TIMELINE/SPAN/marked             exists if the span has marks
+    TIMELINE/SPAN/bases/ID           a base backup's header, written after its parts
+    TIMELINE/SPAN/parts/ID/NUMBER    a part of that backup, in etcd's snapshot format
 
-An object is a format line, a line of JSON, a body, and the SHA-256 of its name and all
-of that. The body is gzip, inside age if there is a key. Every later format must keep
-the first line and the checksum. Only ``head`` is ever overwritten.
+Only ``head`` is ever overwritten. Every object has the same envelope::
 
-A release may add fields, which the previous one ignores, so that members of both can take
-turns as leader. Objects of formats 1 and 2 read like those of format 3; they only lack
-the entries that their releases would have misread.
+    revstore-archive FORMAT          a line
+    HEADER                           a line of JSON (``headers.py``), never encrypted
+    BODY                             empty, or gzip; inside age if there is a key
+    CHECKSUM                         the SHA-256 of its name and all of the above
+
+The name is in the checksum so that a misplaced object counts as damaged. Every later
+format must keep the first line and the checksum, so that a reader can tell it from
+damage.
 """
 
 from __future__ import annotations
 
 import hashlib
 import zlib
-from collections.abc import Sequence
 from io import BytesIO
 from typing import TypeVar
 
 import msgspec
-from google.protobuf.message import DecodeError
 
 from revstore.errors import ConfigError, CorruptionError, FormatError, StorageError
-from revstore.interfaces.listener import Deployment, LogPosition, StateHashes
-from revstore.interfaces.recoveries import Recoveries
-from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.types import Entry, EntryType
 from revstore_archive.buckets import Bucket, TransientError
 from revstore_archive.downloads import Downloads
+from revstore_archive.headers import NO_ENTRIES, PartHeader, SegmentBody, SegmentHeader
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
 FORMAT = 3
-"""Raise it if an older release would misread the objects, or replay them differently.
+"""The format that is written. Formats 1 and 2 are read by the same code: a higher
+number only keeps out the readers that would misread the objects, or replay them
+differently.
 
-The jump of a restored store needs no new format: a release that ignores its entry misses
-the revision that the segment records, and fails.
+A new kind of entry needs no new format if ignoring it changes the revision, as with the
+jump after a restore. Each segment records its last revision, so such a replay fails.
 """
-AUTHENTICATE_TAG = b"\xa2\x3f"
 DIGEST_BYTES = 32
 GZIP = 31
+"""zlib's ``wbits`` for the gzip container."""
 SAMPLE_BYTES = 16 << 10
 COMPRESSIBLE_RATIO = 0.8
 
@@ -62,162 +63,13 @@ class MissingObjectError(DamagedObjectError):
     """An object does not exist, which may mean that it has expired or been merged."""
 
 
-class Parent(msgspec.Struct, frozen=True):
-    """The state that a store was restored to. Without a span, it is an empty store."""
-
-    span: str = ""
-    index: int = 0
-    revision: int = 1
-    was_newest: bool = False
-    """Set if the restore was meant to lose nothing."""
-    is_start: bool = False
-    """Set if the timeline's first segment has this very state, so it needs no base."""
-    drops_nospace: bool = False
-    """Set if the restore left out NOSPACE alarms; releases before 0.7 keep them."""
-    bumped_to: int = 0
-    """Like ``is_start``, if the restore raised the state's revision to this one."""
-    is_automatic: bool | None = None
-    """Set if an empty member restored itself. Where it is not recorded, a bump shows that."""
-
-
-class Origin(msgspec.Struct, frozen=True):
-    """The start of a timeline. The defaults stand for archives that do not record it."""
-
-    family: str = ""
-    """Shared by a store and the stores that were restored from its archive."""
-    revision: int = 0
-    """Later revisions are this timeline's own."""
-    seen: tuple[str, int] | None = None
-    """The previous timeline's last span and segment when this one started."""
-    parent: Parent | None = None
-    first_revision: int = 0
-    """The revision in the first segment, which can be later than ``revision``."""
-    succeeds: str = ""
-    """The family whose later writes the operator has given up for this timeline's data."""
-
-
-class ClockStep(msgspec.Struct, frozen=True):
-    """A step back of the leader's clock, just before the entry ``index``."""
-
-    index: int
-    from_us: int
-    to_us: int
-
-
-class SegmentHeader(msgspec.Struct, frozen=True):
-    first_index: int
-    end: LogPosition
-    time_us: int
-    """The time of the last entry."""
-    logged_bytes: int
-    """The uncompressed size of the span's segments up to this one."""
-    store_ids: frozenset[int]
-    last_request: tuple[int, int] | None = None
-    """The index and the unique ID of the last request up to ``end``, if known."""
-    origin: Origin = Origin()
-    elapsed_us: int = 0
-    """The timeline's age; see ``Stopwatch``."""
-    clock_steps: tuple[ClockStep, ...] = ()
-    """The timeline's latest ones."""
-    is_sealed: bool = False
-    """Set in an empty segment that ends a span."""
-    has_peers: bool | None = None
-    """``Feed.has_peers``; releases before 0.5 do not record it."""
-    has_etcd_rules: bool = False
-    """``Feed.has_etcd_rules``. 0.6.0 chooses a merged segment's format by it."""
-    deployment: Deployment | None = None
-    """The timeline's owner; releases before 0.6 neither record nor keep it."""
-    skipped: tuple[int, int] | None = None
-    """The store's restored revision, and the one that it has jumped to from there."""
-    chosen_at: float | None = None
-    """``Recoveries.chosen_at``; None if the writer kept no such record."""
-
-    @property
-    def jumped_to(self) -> int:
-        return self.skipped[1] if self.skipped else 0
-
-    def has_skipped(self, revision: int) -> bool:
-        return self.skipped is not None and self.skipped[0] < revision < self.skipped[1]
-
-    def with_recoveries(self, recoveries: Recoveries) -> SegmentHeader:
-        """Add what a reader needs of the writer's record."""
-        restore = recoveries.last_restore
-        skipped = None
-        if restore is not None and restore.skipped:
-            skipped = restore.revision, restore.jumped_to
-        return msgspec.structs.replace(
-            self, skipped=skipped, chosen_at=recoveries.chosen_at
-        )
-
-    @property
-    def is_from_cluster(self) -> bool:
-        """True if the store had several members. Each one that started has a store ID."""
-        return len(self.store_ids) > 1 if self.has_peers is None else self.has_peers
-
-
-class SegmentBody(msgspec.Struct, frozen=True):
-    """One item per entry, in MessagePack."""
-
-    terms: list[int]
-    times_us: list[int]
-    requests: list[bytes]
-    """Empty for elections, membership changes and logins, which a restore leaves out."""
-    late: list[int] = []
-    """The offsets of the entries that may have been committed before their time."""
-
-
-NO_ENTRIES = SegmentBody([], [], [])
-
-
-class Head(msgspec.Struct, frozen=True):
-    """Speeds up the search for the last segment, and reveals a loss up to it."""
-
-    number: int
-
-
-class BaseHeader(msgspec.Struct, frozen=True):
-    id: str
-    position: LogPosition
-    time_us: int
-    first_segment: int
-    """No earlier segment has entries after ``position``."""
-    logged_bytes: int
-    size_bytes: int
-    parts: int
-    hashes: StateHashes
-    """Computed by the member, from its own data."""
-    elapsed_us: int = 0
-
-
-class PartHeader(msgspec.Struct, frozen=True):
-    """Parts need no fields, so any header reads as this."""
-
-
-def requests(entries: Sequence[Entry]) -> list[bytes]:
-    """Return ``SegmentBody.requests``."""
-    normal = EntryType.NORMAL
-    return without_tokens([e.data if e.type is normal else b"" for e in entries])
-
-
-def without_tokens(data: list[bytes]) -> list[bytes]:
-    """Blank the logins, which have a live token and change nothing that is restored."""
-    tag = AUTHENTICATE_TAG
-    return [b"" if tag in each and _is_login(each) else each for each in data]
-
-
-def _is_login(data: bytes) -> bool:
-    try:
-        return InternalRaftRequest.FromString(data).HasField("authenticate")
-    except DecodeError:
-        return False
-
-
 def numbered(number: int) -> str:
+    """Return a number as part of a name, padded so that names sort by it."""
     return f"{number:012}"
 
 
 class Archive:
-    """Reads and writes objects. Every method raises StorageError."""
+    """A bucket of objects in this format. Every method raises StorageError."""
 
     def __init__(self, bucket: Bucket, keys: KeyFile | None) -> None:
         self.bucket = bucket
@@ -227,12 +79,12 @@ class Archive:
         """If set, objects with a body are read from and added to it."""
         self._keys = keys
         self._readable_name = ""
-        """A small object that could be read."""
+        """A small object that could be read, to test whether the bucket still can be."""
 
     def write(
         self, name: str, header: object, body: bytes = b"", *, replace: bool = False
     ) -> bool:
-        """Write an object; return False if it exists."""
+        """Write an object; return False if it exists, unless ``replace`` is set."""
         if body:
             body = _compress(body)
             body = body if self._keys is None else self._keys.encrypt(body)
@@ -247,11 +99,11 @@ class Archive:
         return self._open(name, kind)[0]
 
     def check(self, name: str) -> int:
-        """Return an object's size, if it is intact and the keys decrypt it."""
+        """Verify and decrypt an object; return the size of its compressed body."""
         return len(self._decrypt(self._open(name, PartHeader)[1]))
 
     def is_encrypted(self, name: str) -> bool | None:
-        """Return None for an object without a body."""
+        """Return whether the body is encrypted, or None if there is no body."""
         body = self._open(name, PartHeader)[1]
         return body.startswith(AGE_MAGIC) if body else None
 
@@ -282,31 +134,45 @@ class Archive:
             raise self.damaged(name, f"is malformed ({exc})") from exc
 
     def damaged(self, name: str, problem: str) -> DamagedObjectError:
+        """Return the error to raise for an object."""
         return DamagedObjectError(f"{self.url}/{name} {problem}")
 
     def _get(self, name: str) -> bytes | None:
-        """Treat the refusal of a single object, as in cold storage, as its loss."""
-        for is_bucket_readable in (False, True):
-            try:
-                data = self.bucket.get(name)
-                break
-            except StorageError as exc:
-                readable_name = self._readable_name
-                if isinstance(exc, TransientError) or readable_name in ("", name):
-                    raise
-                if is_bucket_readable:
-                    raise self.damaged(name, f"is not readable: {exc}") from None
-                if self.bucket.get(readable_name) is None:
-                    raise
+        """Download an object, or return None if it does not exist."""
+        try:
+            data = self.bucket.get(name)
+        except StorageError as exc:
+            if isinstance(exc, TransientError) or not self._can_read_other_than(name):
+                raise
+            data = self._get_again(name)
         if data and len(data) < SAMPLE_BYTES:
             self._readable_name = name
         return data
 
+    def _can_read_other_than(self, name: str) -> bool:
+        other = self._readable_name
+        return other not in ("", name) and self.bucket.get(other) is not None
+
+    def _get_again(self, name: str) -> bytes | None:
+        """Retry a refused object, now that the bucket has served another.
+
+        If only this one is refused, as in cold storage, it is as good as lost. Calling
+        that damage makes the leader take a new base backup, instead of retrying
+        forever.
+        """
+        try:
+            return self.bucket.get(name)
+        except StorageError as exc:
+            if isinstance(exc, TransientError) or self._readable_name == name:
+                raise
+            raise self.damaged(name, f"is not readable: {exc}") from None
+
     def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
+        """Verify an object, and return its header and its body as stored."""
         downloads = self.downloads
         data = downloads.get(name) if downloads else None
         if data is not None and _is_intact(name, data):
-            downloads = None
+            downloads = None  # It has the object already.
         elif (data := self._get(name)) is None:
             raise MissingObjectError(f"{self.url}/{name} is missing")
         elif not _is_intact(name, data):

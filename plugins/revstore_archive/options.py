@@ -1,4 +1,9 @@
-"""Parses the archive's flags, which are text or a program's own values."""
+"""Parses the archive's flags, and opens the archive that they name.
+
+``plugin.py`` declares the flags. A value is text if it comes from the command line, and
+can be a ``timedelta``, ``datetime`` or path if a program passes it to
+``revstore.open``.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +37,13 @@ Values = Mapping[str, Any]
 URL_FORMS = "file:///PATH, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"
 CHECK_INTERVAL_S = 600.0
 UPLOADS_PER_CHECK = 120
-"""Keeps the checks' share of the billed requests small, at any interval."""
+"""By default, the leader's checks of the archive are at least this many upload
+intervals apart, so that they remain a small share of the billed requests.
+"""
 
 
 class Options(NamedTuple):
-    """The settings of a member that archives."""
+    """The ``--archive-*`` flags of a member; ``plugin.SERVER_FLAGS`` describes them."""
 
     archive: Archive
     retention_s: float
@@ -54,15 +61,18 @@ class Target(NamedTuple):
     revision: int | None = None
     time_us: int | None = None
     timeline: str = ""
+    """The start or end of the ID of a timeline (one store's history), if given."""
 
 
 def parse_options(values: Values) -> Options:
     """Raises: ConfigError, PluginError."""
-    parse_switch(values, "restore-if-empty")
+    parse_switch(values, "restore-if-empty")  # Only to reject a bad value.
     retention_s = _parse(values, "archive-retention", _seconds, 0.0)
     interval_s = _parse(values, "archive-interval", _interval, 1.0)
     check_interval_s = max(CHECK_INTERVAL_S, UPLOADS_PER_CHECK * interval_s)
-    check_interval_s = min(check_interval_s, retention_s / 4 or check_interval_s)
+    if retention_s:
+        # Old backups are only deleted after a check, so a short retention needs more.
+        check_interval_s = min(check_interval_s, retention_s / 4)
     return Options(
         open_archive(values["archive"], values),
         retention_s,
@@ -84,7 +94,11 @@ def parse_target(values: Values) -> Target:
 
 
 def check_is_past(time_us: int, newest_us: int) -> None:
-    """Raise ConfigError for a time after both the present and an archive's newest."""
+    """Raise ConfigError for a time that is in the future.
+
+    ``newest_us``, the archive's latest time, counts too: its writer's clock may be
+    ahead.
+    """
     if time_us > max(now := now_us(), newest_us):
         raise ConfigError(
             f"to-time: {format_time(time_us)} is in the future (it is now "
@@ -94,7 +108,7 @@ def check_is_past(time_us: int, newest_us: int) -> None:
 
 
 def parse_switch(values: Values, name: str) -> bool:
-    """Raises: ConfigError."""
+    """Return a boolean flag, which is off by default. Raises: ConfigError."""
     return _parse(values, name, lambda value: parse_boolean(str(value)), False)
 
 
@@ -115,7 +129,8 @@ def open_archive(
         exists = isinstance(shown, str) and os.path.exists(shown)
         found = f": it is {file_kind(absolute_path(str(shown)))}" if exists else ""
         raise ConfigError(f"archive: {shown!r} is not a URL{found}; write {URL_FORMS}")
-    file, bucket = values.get("archive-key-file"), _open_bucket(parts, f"{url}")
+    file = values.get("archive-key-file")
+    bucket = _open_bucket(parts, f"{url}")
     bucket = RetryingBucket(bucket, report) if report else bucket
     return Archive(bucket, KeyFile(absolute_path(file)) if file else None)
 
@@ -132,6 +147,7 @@ def _open_bucket(url: SplitUrl, text: str) -> Bucket:
     if url.scheme not in ("s3", "gs", "az") or not url.location.partition("/")[0]:
         hint = "; for another S3 server, add ?endpoint=URL" * ("http" in url.scheme)
         raise ConfigError(f"archive: cannot use {url.public}; write {URL_FORMS}{hint}")
+    # An Azure URL may name its account, as in az://CONTAINER@ACCOUNT.HOST/PATH.
     account = r"(@[\w-]+\.[\w.-]+)?" if url.scheme == "az" else ""
     if not re.fullmatch(rf"[\w.-]+{account}", url.location.partition("/")[0]):
         raise ConfigError(

@@ -1,4 +1,11 @@
-"""Registers the archive's flags, its restore source and ``revstore archive``."""
+"""Registers the archive (continuous backup) with revstore's public plugin hooks.
+
+It adds a listener that uploads a member's changes, a ``Restorer`` that reads them back,
+and the command ``revstore archive``. ``values`` always maps flag names to their values.
+Every start loads this module, so the rest of the package is imported only when needed.
+
+``__init__.py`` has an overview, and defines the terms.
+"""
 
 from __future__ import annotations
 
@@ -63,6 +70,7 @@ RESTORE_FLAGS = {
 
 
 def make_archiver(values: Mapping[str, Any]) -> Listener:
+    """Return the listener for a member with ``--archive``."""
     from revstore_archive.archiver import Archiver
     from revstore_archive.options import parse_options
 
@@ -70,18 +78,25 @@ def make_archiver(values: Mapping[str, Any]) -> Listener:
 
 
 def open_history(url: str, values: Mapping[str, Any]) -> History:
+    """Plan a restore from a URL, as for ``revstore restore``."""
     from revstore_archive.history import ArchivedHistory
 
     return ArchivedHistory(url, values)
 
 
 def wants_initial(values: Mapping[str, Any]) -> bool:
+    """Return whether an empty member should restore itself from its archive."""
     from revstore_archive.options import parse_switch
 
     return parse_switch(values, "restore-if-empty")
 
 
 def has_history(values: Mapping[str, Any]) -> bool:
+    """Return whether the member's archive has any store's data.
+
+    After False, the member starts as a new, empty store. So a URL that looks mistyped
+    or unmounted raises ConfigError instead.
+    """
     from revstore_archive.catalog import is_empty
     from revstore_archive.options import open_archive
     from revstore_archive.retry import status_logger
@@ -105,6 +120,10 @@ def has_history(values: Mapping[str, Any]) -> bool:
 
 
 def describe_own(values: Mapping[str, Any]) -> str:
+    """Describe the newest data of this member's deployment in the archive, or return "".
+
+    An empty member refuses to start while there is any, since it has lost that data.
+    """
     from revstore_archive.catalog import is_empty, read_timeline, timeline_names
     from revstore_archive.deployments import own_spans
     from revstore_archive.options import open_archive
@@ -120,6 +139,7 @@ def describe_own(values: Mapping[str, Any]) -> str:
 
 
 def initial_history(values: Mapping[str, Any]) -> History | None:
+    """Plan the restore for ``--restore-if-empty``, or return None for a new store."""
     from revstore_archive.history import ArchivedHistory
     from revstore_archive.options import open_archive
 

@@ -1,4 +1,13 @@
-"""Reads a span's base backups and entries, in order and in bounded memory."""
+"""Loads one base backup, and replays the log entries after it, in bounded memory.
+
+A *span* is a stretch of a store's archived history without gaps. It has *base backups*,
+each stored in *parts*, and numbered *segments* with entries. ``history.py`` chooses the
+span and the base. The ``Replayer`` is the temporary store that receives the data.
+
+A base with an empty ID is a stand-in for a span whose first base is not complete yet.
+The span then starts from its *parent*: an empty store, or the archived state that its
+store was restored to, which is rebuilt from that other span.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +19,12 @@ from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.listener import LogPosition, Replayer
 from revstore_archive.catalog import Moment, Span, read_timeline
 from revstore_archive.downloads import prefetch
-from revstore_archive.objects import (
-    Archive,
-    BaseHeader,
-    DamagedObjectError,
-    Parent,
-    PartHeader,
-    SegmentHeader,
-    numbered,
-)
+from revstore_archive.headers import BaseHeader, Parent, PartHeader, SegmentHeader
+from revstore_archive.objects import Archive, DamagedObjectError, numbered
 from revstore_archive.segment_files import Segment, read_segments, single
 
 Progress = Callable[[int], None]
+"""Gets the number of bytes that have been processed since the last call."""
 Stop = Callable[[LogPosition, int], bool]
 """Decides from the position, and the time of the next entry, whether to stop."""
 
@@ -39,13 +42,16 @@ class SpanReader:
         self.moment = Moment(base.position, base.time_us)
         """The last state that ``replay`` has reached."""
         self.is_at_end = False
+        """True if ``replay`` has run out of entries before ``stop`` ended it."""
         self.uncertain_between: tuple[int, int] | None = None
-        """If the next entry's time is uncertain, the times between which it lies."""
+        """Set if ``replay`` has stopped before an entry whose time is only an upper
+        bound (``SegmentBody.late``): the earliest and latest time of its commit.
+        """
         self.problems: list[str] = []
-        """Damaged objects that others have replaced."""
+        """Damaged objects whose entries could be read from other objects."""
 
     def parts(self) -> Iterator[bytes]:
-        """Yield the base backup's file in files."""
+        """Yield the base backup's file, part by part."""
         folder = f"{self._span.name}/parts/{self._base.id}"
         names = (f"{folder}/{numbered(number)}" for number in range(self._base.parts))
         return prefetch(lambda name: self._archive.read(name, PartHeader)[1], names)
@@ -67,7 +73,7 @@ class SpanReader:
                 yield header, body
 
     def load(self, replayer: Replayer, scratch: Path, progress: Progress) -> None:
-        """Download the base, and load it."""
+        """Put the base's state into ``replayer``. ``scratch`` is for its file."""
         if not self._base.id:
             replayer.clear()
             if found := self._parent():
@@ -91,7 +97,7 @@ class SpanReader:
             file.unlink(missing_ok=True)
 
     def _parent(self) -> tuple[SpanReader, Parent] | None:
-        """Return the first state and a reader for it, unless that state is empty."""
+        """Return a reader for the parent, and the parent; None if that is empty."""
         archive, name = self._archive, self._span.name
         parent = archive.header(f"{name}/{single(0).path}", SegmentHeader).origin.parent
         if parent is None or not parent.span:
@@ -111,13 +117,14 @@ class SpanReader:
     ) -> None:
         """Apply entries to the loaded base, until ``stop`` or the end of the span."""
         position, logged_bytes = self._base.position, self._base.logged_bytes
-        if stop(position, exact_us := self.moment.time_us):
+        exact_us = self.moment.time_us  # The last time that is known for certain.
+        if stop(position, exact_us):
             return
         for header, body in self.segments():
             revision, late = position.revision, set(body.late)
-            for offset in range(
-                position.index + 1 - header.first_index, len(body.terms)
-            ):
+            # The segment may begin with entries that have been applied already.
+            first_offset = position.index + 1 - header.first_index
+            for offset in range(first_offset, len(body.terms)):
                 time_us, request = body.times_us[offset], body.requests[offset]
                 if stop(position, time_us):
                     self.uncertain_between = (
@@ -128,6 +135,8 @@ class SpanReader:
                 position = LogPosition(position.index + 1, body.terms[offset], revision)
                 self.moment = Moment(position, time_us)
                 exact_us = exact_us if offset in late else time_us
+            # The header has the revision that the real store reached, so a replay that
+            # applies entries differently fails here instead of giving other data.
             if position != header.end:
                 raise CorruptionError(
                     f"replaying {self._span.name} gives {position}, but the store "
@@ -143,7 +152,7 @@ class SpanReader:
         """Return the newest moment whose objects are intact, without replaying."""
         moment = None
         try:
-            deque(self.parts(), maxlen=0)
+            deque(self.parts(), maxlen=0)  # Reading them verifies them.
             if not self._base.id and (found := self._parent()):
                 reader, parent = found
                 reached = reader.last_intact()

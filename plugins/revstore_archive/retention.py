@@ -1,12 +1,18 @@
-"""Deletes the objects that no kept moment needs. Every function raises StorageError.
+"""Deletes what ``--archive-retention`` no longer needs.
+
+A restore replays *segments* of log entries on a *base backup*. To restore every moment
+since the *cutoff*, the start of the retention period, it needs the last base before the
+cutoff, and everything after that base. The rest can go. A *timeline* is one store's
+history, and a *span* is a part of it without gaps. Every function raises StorageError.
 
 Invariants:
 
 1. Only the member's own timeline is touched, and only names that revstore writes.
-2. The newest complete base that is old enough stays, with everything after it. It must
-   be old enough by the wall clock and by the stopwatch, which no clock step moves.
-3. A base's header goes before the objects that it needs. So an interrupted deletion
-   leaves nothing that looks restorable but is not, and a reader can tell it from damage.
+2. The base that stays has all its parts. It is before the cutoff both by the wall clock
+   and by ``Stopwatch``, so a clock that jumps ahead expires nothing early.
+3. A base's header is deleted before the objects that it needs. So an interrupted
+   deletion leaves nothing that looks restorable but is not, and a reader can tell it
+   from damage.
 """
 
 from __future__ import annotations
@@ -17,27 +23,34 @@ from math import inf
 from revstore.interfaces.plugin_tools import native
 from revstore_archive import catalog
 from revstore_archive.catalog import Span
-from revstore_archive.clocks import Stopwatch
-from revstore_archive.objects import Archive, BaseHeader, numbered
+from revstore_archive.headers import BaseHeader
+from revstore_archive.objects import Archive, numbered
 from revstore_archive.options import Options
 from revstore_archive.segment_files import list_segment_files
+from revstore_archive.stopwatch import Stopwatch
 from revstore_archive.times import now_us
 
 CHECKS_PER_RETRY = 10
+"""After a failure, such as a lack of permission, wait for this many check intervals."""
 
 
 class Retention:
-    """Makes requests only after a takeover, a new base, or the expiry of a base."""
+    """Calls ``expire`` when it may have work, because listings cost money.
+
+    That is when there is a new base, or when a known one has passed the cutoff.
+    """
 
     def __init__(self, options: Options, stopwatch: Stopwatch) -> None:
         self._options = options
         self._stopwatch = stopwatch
         self._applied_to: BaseHeader | None = None
+        """The newest base at the last run of ``expire``."""
         self._young: list[BaseHeader] = []
+        """The bases that were after the cutoff then."""
         self._retry_at = -inf
 
     def apply(self, span: str, newest: BaseHeader) -> None:
-        """Delete what has expired, once ``newest`` is proved."""
+        """Delete what has expired. The base ``newest`` must have passed its check."""
         options, stopwatch = self._options, self._stopwatch
         kept_us = int(options.retention_s * 1e6)
         elapsed_us = stopwatch.elapsed_us() - stopwatch.margin_us
@@ -47,6 +60,7 @@ class Retention:
             return
         if native.monotonic() < self._retry_at:
             return
+        # Set first, so that it stays if ``expire`` raises.
         self._retry_at = (
             native.monotonic() + CHECKS_PER_RETRY * options.check_interval_s
         )
@@ -57,8 +71,12 @@ class Retention:
 def expire(
     archive: Archive, timeline: str, cutoff_us: int, elapsed_cutoff_us: float = inf
 ) -> list[BaseHeader]:
-    """Delete what only the moments before both cutoffs need; return the later bases."""
-    spans, young = catalog.read_timeline(archive, timeline), list[BaseHeader]()
+    """Delete what only the moments before the cutoff need; return the later bases.
+
+    ``cutoff_us`` is a Unix time, and ``elapsed_cutoff_us`` a reading of the stopwatch.
+    """
+    spans = catalog.read_timeline(archive, timeline)
+    young: list[BaseHeader] = []
     for count, span in reversed(list(enumerate(spans))):
         for base in reversed(span.bases if span.has_base else []):
             if not _is_old(base, cutoff_us, elapsed_cutoff_us):
@@ -82,25 +100,31 @@ def delete_unfinished(
     uploading: Callable[[], str] = str,
     before: str | None = None,
 ) -> None:
-    """Delete the parts of bases that have no header, and whose ID is below ``before``."""
-    # In this order, an upload that finishes meanwhile is spared too.
+    """Delete the parts of bases that have no header.
+
+    It spares the base whose ID ``uploading`` returns, and all IDs from ``before`` on.
+    """
+    # Parts, then the running upload, then headers: in this order, an upload that
+    # finishes meanwhile is spared too.
     started = catalog.started_bases(archive, span)
     spared = [uploading(), *catalog.base_ids(archive, span)]
     for base_id in started:
         if base_id in spared or (before is not None and base_id >= before):
             continue
-        if (
-            archive.bucket.get(f"{span}/bases/{base_id}") is None
-        ):  # A listing is no proof.
+        # The listing may have been incomplete, so ask for the header itself.
+        if archive.bucket.get(f"{span}/bases/{base_id}") is None:
             parts = catalog.part_names(archive, span, base_id)
             archive.bucket.delete(f"{span}/parts/{base_id}", parts)
 
 
 def _delete_before(archive: Archive, span: Span, kept: BaseHeader) -> None:
+    """Delete a span's bases before ``kept``, and the segments that only they need."""
     name = span.name
     older = [each for each in catalog.base_ids(archive, name) if each < kept.id]
     if not older and catalog.started_bases(archive, name)[:1] == [kept.id]:
-        return  # Parts go last, so nothing is left to do; the log is long to list.
+        # Parts are deleted last, so the previous run has finished. That spares listing
+        # the segments, of which there are many.
+        return
     archive.bucket.delete(f"{name}/bases", older)
     # The segment before the base stays, because a writer resumes from the last one.
     first = min(base.first_segment for base in span.bases if base.id >= kept.id) - 1

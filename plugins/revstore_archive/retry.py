@@ -1,4 +1,8 @@
-"""Repeats requests that have failed for a reason that may pass."""
+"""Retries requests to a bucket after transient errors, with exponential back-off.
+
+A running member repeats its work anyway (``worker.py``). This is for what would
+otherwise have to start over: a restore, a command, or the upload of a large backup.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,9 @@ LOG = get_logger(__name__)
 T = TypeVar("T")
 
 PATIENCE_S = 300.0
+"""The time after which one request is given up."""
 FIRST_CONTACT_S = 10.0
-"""A server that has never responded is more likely mistyped than down."""
+"""The limit instead if the server has never responded: its URL is probably mistyped."""
 DELAY_MIN_S, DELAY_MAX_S = 0.2, 10.0
 POLL_S = 0.2
 
@@ -27,7 +32,11 @@ def with_retries(
     on_wait: Callable[[TransientError], None],
     is_hurried: Callable[[], bool] = lambda: False,
 ) -> T:
-    """Retry with back-off. ``on_wait`` can raise to give up. Raises: StorageError."""
+    """Return the result of ``call``, and repeat it after each TransientError.
+
+    ``on_wait`` is called before each wait, and can raise to give up. A wait ends early
+    once ``is_hurried`` returns True. Raises: StorageError.
+    """
     started_at, delay_s = native.monotonic(), DELAY_MIN_S
     while True:
         try:
@@ -45,7 +54,7 @@ def with_retries(
 
 
 class RetryingBucket(Bucket):
-    """A bucket for commands, which have no other way to try again."""
+    """Wraps a bucket, and retries each of its requests."""
 
     def __init__(self, bucket: Bucket, report: Callable[[str], None]) -> None:
         """``report`` gets the reason for each wait, and "" when the wait is over."""
@@ -57,7 +66,8 @@ class RetryingBucket(Bucket):
         self.url, self.is_remote = bucket.url, bucket.is_remote
 
     def _call(self, call: Callable[[], T]) -> T:
-        # A request blocks its thread, and only the main thread handles Ctrl-C.
+        # A request to the cloud cannot be interrupted. The main thread must stay free
+        # to handle Ctrl-C, so it has ``prefetch`` run the request on another thread.
         is_direct = not self.is_remote or current_thread() is not main_thread()
         run = map if is_direct else prefetch
         (result,) = run(lambda each: with_retries(each, self._on_wait), [call])
@@ -76,7 +86,7 @@ class RetryingBucket(Bucket):
         self._report(f"{error.cause}; trying again")
 
     def _list(self, call: Callable[[], list[str]]) -> list[str]:
-        """Confirm an empty listing, because obstore reads any XML or HTML page as one."""
+        """Confirm an empty listing: obstore reads any XML or HTML page as one."""
         return self._call(call) or self._call(call)
 
     def get(self, name: str) -> bytes | None:
@@ -105,7 +115,7 @@ class RetryingBucket(Bucket):
 
 
 def status_logger(log: Callable[[str], None] = LOG.warn) -> Callable[[str], None]:
-    """Return a ``report`` that logs each reason once."""
+    """Return a ``report`` for ``RetryingBucket`` that logs a lasting reason once."""
     last = [""]
 
     def report(status: str) -> None:

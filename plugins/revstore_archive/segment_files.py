@@ -1,7 +1,11 @@
-"""Names and reads a span's segments, each of which is single or part of a merged one.
+"""Names, lists and reads the objects that hold a span's segments.
 
-A leader merges while others read. It deletes an object only after a larger one has all
-of its entries, so a reader that misses an object looks again before it reports damage.
+A *segment* is a numbered batch of log entries, and a *span* is a folder of consecutive
+segments. A *segment file* is the object that they are stored in: a *single* one as it
+was uploaded, or a *merged* one with a whole range of numbers (``merging.py``).
+
+The leader merges while others read. It deletes a file only after a larger one has all
+of its entries, so a reader that misses a file looks again before it reports damage.
 """
 
 from __future__ import annotations
@@ -11,13 +15,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from revstore_archive.downloads import prefetch
-from revstore_archive.objects import (
-    Archive,
-    DamagedObjectError,
-    SegmentBody,
-    SegmentHeader,
-    numbered,
-)
+from revstore_archive.headers import SegmentBody, SegmentHeader
+from revstore_archive.objects import Archive, DamagedObjectError, numbered
 
 NUMBER = re.compile(r"[0-9]{12}")
 _MERGED = re.compile(r"([0-9]{12})-([0-9]{12})")
@@ -26,7 +25,7 @@ Segment = tuple[SegmentHeader, SegmentBody]
 
 
 class SegmentFile(NamedTuple):
-    """The object with the segments from ``first`` to ``last``."""
+    """The object with the segments from ``first`` to ``last``, inclusive."""
 
     first: int
     last: int
@@ -37,16 +36,18 @@ class SegmentFile(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The name within the span. Names sort by the last segment."""
+        """The name within the span. ``last`` leads, so listings can skip old files."""
         if self.first == self.last:
             return f"log/{numbered(self.first)}"
         return f"merged/{numbered(self.last)}-{numbered(self.first)}"
 
     def contains(self, other: SegmentFile) -> bool:
+        """Return whether this file makes another one redundant."""
         return self != other and self.first <= other.first and other.last <= self.last
 
 
 def single(number: int) -> SegmentFile:
+    """Return the file in which a segment was uploaded."""
     return SegmentFile(number, number)
 
 
@@ -57,19 +58,26 @@ def list_singles(archive: Archive, span: str, first: int = 0) -> list[SegmentFil
 
 
 def list_merged(archive: Archive, span: str, first: int = 0) -> set[SegmentFile]:
-    """Return the merged segments that reach ``first``. Raises: StorageError."""
+    """Return the merged files that end at or after ``first``. Raises: StorageError."""
     names = archive.bucket.objects(f"{span}/merged", numbered(first) if first else "")
     matches = filter(None, map(_MERGED.fullmatch, names))
     return {SegmentFile(int(match[2]), int(match[1])) for match in matches}
 
 
 def list_segment_files(archive: Archive, span: str, first: int = 0) -> set[SegmentFile]:
-    """Return both kinds, in an order that no merge can hide a segment from."""
+    """Return both kinds of file. Raises: StorageError.
+
+    The singles are listed first. A segment that is merged meanwhile is then in one of
+    the two listings, whereas the other order could miss it.
+    """
     return {*list_singles(archive, span, first), *list_merged(archive, span, first)}
 
 
 def cover(known: Iterable[SegmentFile], first: int, last: int) -> Iterator[SegmentFile]:
-    """Yield the fewest files with these segments; singles stand in for unknown ones."""
+    """Yield the fewest files that have the segments from ``first`` to ``last``.
+
+    A segment that is in no known file is assumed to be in its single file.
+    """
     waiting = sorted(known, reverse=True)
     while first <= last:
         best = single(first)
@@ -87,9 +95,10 @@ def read_segment_file(archive: Archive, span: str, file: SegmentFile) -> Segment
 def read_segments(
     archive: Archive, span: str, first: int, last: int, problems: list[str]
 ) -> Iterator[Segment]:
-    """Yield segments in order; they may overlap, and exceed the range.
+    """Yield the contents of the files that cover a range of segments, in order.
 
-    Damaged objects that others have replaced are added to ``problems``.
+    They may overlap, and exceed the range. If a merged file is damaged but its sources
+    still exist, they are read instead, and the damage is added to ``problems``.
 
     Raises:
         ConfigError, DamagedObjectError, StorageError: a segment cannot be read.
@@ -100,7 +109,9 @@ def read_segments(
         damaged = [errors[file] for file in sorted(merged & errors.keys())]
         plan = list(cover(merged - errors.keys(), first, last))
         if plan[0] in errors:
-            raise [*damaged, errors[plan[0]]][0]
+            # No other file has the segment. A damaged merged file is the real cause, as
+            # its sources were deleted on purpose.
+            raise damaged[0] if damaged else errors[plan[0]]
         problems += map(str, damaged)
         segments = prefetch(lambda file: read_segment_file(archive, span, file), plan)
         for file in plan:
@@ -108,6 +119,6 @@ def read_segments(
                 segment = next(segments)
             except DamagedObjectError as exc:
                 errors[file] = exc
-                break
+                break  # List again: it may just have been merged.
             yield segment
             first = file.last + 1

@@ -1,12 +1,18 @@
-"""Uploads a member's entries as segments, while it is the leader.
+"""Uploads a member's committed entries as segments, while it is the leader.
 
-Invariants:
+A *segment* is a numbered object with consecutive entries, and a *span* is a series of
+segments without a gap. Its last segment is its *tail*, and its *head* is a small object
+with the number of a recent one. A new leader first finds its span (``takeover.py``),
+and is then the *writer*. ``upload_policy.py`` decides when to upload what.
 
-1. A segment's name is its number, and it is only created if the name is free. Of two
-   members that both think they lead, one succeeds and the other reads the tail again.
-   A merge frees names, but only before the head, so the writer checks that too.
-2. Only committed entries are uploaded, so even a deposed leader uploads the truth.
-3. A follower writes nothing, except to finish its last upload as the writer.
+There is no lock on the bucket, although two members can both believe that they lead.
+These invariants make that safe:
+
+1. A segment is named by its number, and created with a conditional write. So one of two
+   writers fails, and reads the tail again. Merging deletes segments, which frees their
+   names, but only below the head. So a writer also checks the head after each upload.
+2. Only committed entries are uploaded, so a deposed leader's segments are correct too.
+3. A follower writes nothing, except for its last upload after losing the leadership.
 """
 
 from __future__ import annotations
@@ -24,30 +30,38 @@ from revstore_archive import catalog
 from revstore_archive.backlog import Backlog, Changes
 from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
-from revstore_archive.clocks import Stopwatch, order_times
+from revstore_archive.clock_steps import order_times
 from revstore_archive.deployments import deployment_to_record
-from revstore_archive.objects import Head, SegmentBody, SegmentHeader, requests
+from revstore_archive.headers import Head, SegmentBody, SegmentHeader, requests
+from revstore_archive.new_span import SpanStarter
 from revstore_archive.options import Options
 from revstore_archive.segment_files import single
+from revstore_archive.stopwatch import Stopwatch
 from revstore_archive.takeover import Takeover
 from revstore_archive.times import now_us
+from revstore_archive.upload_policy import (
+    Action,
+    Writer,
+    is_head_due,
+    is_segment_due,
+    next_action,
+)
 from revstore_archive.upload_record import UploadRecord
 from revstore_archive.writer_state import PendingBase, WriterState
 
 LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
-IDLE_INTERVALS = 10
-"""The head is also updated after this many intervals without an upload."""
-STARTUP_VIEW_S = 30.0
+STARTUP_BACKUP_S = 30.0
+"""``SpanStarter``'s backup from startup pins old data, so it is closed after this."""
 DEPOSED_RETRY_S = 30.0
-"""How long a deposed leader repeats its last upload, unless it is stopping."""
+"""The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
-"""After this many in a row without a result, each counts as a failure."""
+"""After this many fruitless takeovers in a row, each further one counts as a failure."""
 
 
 class SegmentUploader:
-    """Moves entries from the backlog to the archive. Create it in ``Listener.start``."""
+    """Moves entries from memory to the archive. Create it in ``Listener.start``."""
 
     def __init__(
         self,
@@ -57,7 +71,10 @@ class SegmentUploader:
         stopwatch: Stopwatch,
         on_takeover: Callable[[WriterState, PendingBase | None], None],
     ) -> None:
-        """``on_takeover`` gets a new span's first base, before ``writer_state`` is set."""
+        """``on_takeover`` is called before a new ``writer_state`` becomes visible.
+
+        If the span is new, it also gets the backup to upload as the span's first base.
+        """
         self._options = options
         self._archive = options.archive
         self._feed = feed
@@ -67,55 +84,85 @@ class SegmentUploader:
         self._lock = native.Lock()
         """Held for each step, and for ``upload_to``."""
         self.uploads = UploadRecord(feed.directory)
+        self._starter = SpanStarter(
+            options.archive, feed, backlog, stopwatch, self._write
+        )
         self.takeover = Takeover(
-            options, feed, backlog, self.uploads, stopwatch, self._write
+            options, feed, backlog, self.uploads, stopwatch, self._starter
         )
         self.writer_state: WriterState | None = None
+        """Set while this member is the writer."""
         self._has_conflict = False
-        """Set if the span may have a segment after the writer's tail."""
+        """See ``Writer.CONFLICT``. The next takeover clears it."""
         self.unchecked_since_us = now_us()
-        """Since when nothing has been proved, for a leader that is not the writer."""
+        """Stands in for ``WriterState.unchecked_since_us`` while there is no writer, so
+        that the lag metric also grows for a leader whose takeover keeps failing.
+        """
         self.last_upload_us = 0
+        """The Unix time of the last upload, for the metrics."""
         self._started_at = native.monotonic()
         self._uploaded_at = -inf
         self._takeovers = 0
-        self._refused_head: Tail | None = None
+        """The attempts since the last successful one."""
+        self._marked: Tail | None = None
+        """The last tail that got a mark, because the head could not be overwritten."""
 
     def step(self, is_draining: bool) -> bool:
-        """Do one piece of work; return whether more may be due."""
+        """Take one action; return whether another may be due at once."""
         with self._lock:
             return self._advance(is_draining)
 
     def _advance(self, is_draining: bool) -> bool:
-        feed, state = self._feed, self.writer_state
-        if native.monotonic() - self._started_at > STARTUP_VIEW_S:
-            self.takeover.close_startup_view()
+        feed = self._feed
+        if native.monotonic() - self._started_at > STARTUP_BACKUP_S:
+            self._starter.close_startup_backup()
         if feed.is_outvoted():
             self.uploads.set_outvoted()
-        if feed.is_damaged() or (state is not None and state.is_overtaken):
+        # Damaged data must not reach the archive, which may be the only good copy.
+        if feed.is_damaged():
             self._stop_writing()
-            return not feed.is_damaged()
-        if state is not None and catalog.has_vanished(self._archive, state.tail):
-            self._has_conflict = True
-        if state is not None and not self._has_conflict:
-            if not feed.is_leader():
+            return False
+        action = next_action(self._check_writer(), is_leader=feed.is_leader())
+        state = self.writer_state
+        match action:
+            case Action.UPLOAD:
+                assert state is not None
+                state.deposed_at = inf
+                return self._maybe_upload(state, is_last_chance=is_draining)
+            case Action.UPLOAD_LAST:
+                assert state is not None
                 return self._upload_deposed(state, is_draining)
-            state.deposed_at = inf
-            return self._maybe_upload(state, is_draining)
-        if feed.is_leader():
-            self._take_over()
-            return True
-        self._stop_writing()
-        self.unchecked_since_us = now_us()
-        return False
+            case Action.TAKE_OVER:
+                self._take_over()
+                return True
+            case Action.RESET:
+                self._stop_writing()
+                return True
+            case Action.STAND_BY:
+                self._stop_writing()
+                # If this member is elected, its lag counts from the election.
+                self.unchecked_since_us = now_us()
+                return False
+
+    def _check_writer(self) -> Writer:
+        state = self.writer_state
+        if state is None:
+            return Writer.NONE
+        if state.is_overtaken:
+            return Writer.OVERTAKEN
+        if catalog.has_vanished(self._archive, state.tail):
+            self._has_conflict = True
+        return Writer.CONFLICT if self._has_conflict else Writer.ACTIVE
 
     def _upload_deposed(self, state: WriterState, is_draining: bool) -> bool:
-        """Upload once more and stop writing: the successor may be stopping too."""
-        now, will_retry = native.monotonic(), False
+        """Upload once more and stop writing, unless the upload is worth a retry."""
+        now = native.monotonic()
         state.deposed_at = min(state.deposed_at, now)
+        will_retry = False
         try:
             return self._maybe_upload(state, is_last_chance=True)
         except TransientError:
+            # At shutdown, --archive-close-timeout limits the retries instead.
             will_retry = is_draining or now - state.deposed_at < DEPOSED_RETRY_S
             raise
         finally:
@@ -128,6 +175,7 @@ class SegmentUploader:
             self.writer_state = None
 
     def _take_over(self) -> None:
+        """Try to become the writer, or to resolve a conflict."""
         self._takeovers += 1
         if (found := self.takeover.run()) is None:
             if self._takeovers >= TAKEOVERS_MAX:
@@ -135,18 +183,22 @@ class SegmentUploader:
                 raise ConflictError(text)
             return
         self._takeovers = 0
-        (tail, first), state = found, self.writer_state
-        self.takeover.close_startup_view()
-        if first is None:
+        tail, first_base = found
+        self._starter.close_startup_backup()
+        if first_base is None:
+            # An existing span goes on, so no other timeline needs entries kept for it.
             self._backlog.keep_after = None
-        # After a lost response the writer goes on, and so does a base's upload.
+        state = self.writer_state
+        # If the span is the same, only a response was lost. The state then stays, so
+        # that a base backup's upload, which is tied to it, need not start again.
         if state is None or state.span != tail.span:
-            head = -1 if first else catalog.read_head(self._archive, tail.span, [])
+            head = -1 if first_base else catalog.read_head(self._archive, tail.span, [])
             self._stop_writing()
             state = WriterState(tail, head, unchecked_since_us=self.unchecked_since_us)
-            self._on_takeover(state, first)
+            self._on_takeover(state, first_base)
         self._confirm(state, tail)
-        self.writer_state, self._has_conflict = state, False
+        self.writer_state = state
+        self._has_conflict = False
 
     def _confirm(self, state: WriterState, tail: Tail) -> None:
         """Record that a segment is archived, and part of this member's history."""
@@ -157,28 +209,43 @@ class SegmentUploader:
         self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
-        """Upload a segment or the head if that is due; return whether more may be."""
-        backlog = self._backlog
+        """Upload a segment and the head, if they are due; return whether more may be."""
         intervals = (native.monotonic() - self._uploaded_at) / self._options.interval_s
-        # Elections alone are not worth an upload, if the log will still have them.
-        is_forced = is_last_chance and not self._feed.has_local_log
-        # --restore-if-empty must learn of a second member, even in an idle store.
-        is_resized = self._feed.has_peers() != state.tail.header.is_from_cluster
-        is_adopting = state.tail.header.deployment is None
-        has_news = is_resized or is_adopting
-        is_waiting = backlog.waiting_since_us is not None or is_forced or has_news
-        is_due = intervals >= 1 or is_last_chance or backlog.size_bytes >= SEGMENT_BYTES
-        has_uploaded = is_waiting and is_due and self._upload(state)
-        is_idle = not has_uploaded and (is_last_chance or intervals >= IDLE_INTERVALS)
-        refused = self._refused_head
-        tried = refused.number if refused and refused.span == state.span else 0
-        behind = state.tail.number - max(state.head, tried)
-        if behind >= (1 if is_idle else catalog.SEGMENTS_PER_HEAD):
+        is_due = is_segment_due(
+            is_header_stale=self._is_stale(state.tail.header),
+            has_requests=self._backlog.waiting_since_us is not None,
+            is_full=self._backlog.size_bytes >= SEGMENT_BYTES,
+            is_last_chance=is_last_chance,
+            has_local_log=self._feed.has_local_log,
+            intervals=intervals,
+        )
+        has_uploaded = is_due and self._upload(state)
+        if is_head_due(
+            segments_behind=self._segments_after_head(state),
+            has_uploaded=has_uploaded,
+            is_last_chance=is_last_chance,
+            intervals=intervals,
+        ):
             self._write_head(state)
         return has_uploaded
 
+    def _is_stale(self, header: SegmentHeader) -> bool:
+        """Return whether a restore would be misled by the last segment's header."""
+        # --restore-if-empty must not restore one member of a cluster on its own, so the
+        # archive must show a second member even if the store is idle.
+        if self._feed.has_peers() != header.is_from_cluster:
+            return True
+        # Older headers name no deployment, so a restore has to guess whose they are.
+        return header.deployment is None
+
+    def _segments_after_head(self, state: WriterState) -> int:
+        """Return the number of segments that neither the head nor a mark covers."""
+        marked = self._marked
+        mark = marked.number if marked and marked.span == state.span else 0
+        return state.tail.number - max(state.head, mark)
+
     def _write_head(self, state: WriterState) -> None:
-        """Update the head, but never set it back: it may be a successor's."""
+        """Point the head at our tail, unless a successor has moved it further."""
         number, span = state.tail.number, state.span
         self._has_conflict |= catalog.is_overtaken(self._archive, span, number + 1)
         try:
@@ -188,16 +255,21 @@ class SegmentUploader:
         except TransientError:
             raise
         except StorageError as exc:  # The bucket is immutable, or we may not delete.
-            if self._refused_head is None:
+            if self._marked is None:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
                 )
-            # Without it, nothing would show that the newest segments are lost.
+            # Without a head, nothing would reveal a loss of the newest segments. A mark
+            # has the same number, under a new name each time.
             catalog.write_mark(self._archive, span, number)
-            self._refused_head = state.tail
+            self._marked = state.tail
 
     def upload_to(self, state: WriterState, index: int) -> Tail | None:
-        """Extend a span to an entry, if possible; called on the thread of ``BaseUploader``."""
+        """Upload the entries up to ``index`` now, for a base backup that includes them.
+
+        Returns the tail, or None if ``state`` is no longer the writer's, or entries are
+        missing. It runs on the thread of ``BaseUploader``.
+        """
         with self._lock:
             while self.writer_state is state and not self._has_conflict:
                 if state.tail.header.end.index >= index:
@@ -207,11 +279,13 @@ class SegmentUploader:
         return None
 
     def _upload(self, state: WriterState) -> bool:
-        """Upload the next segment; return False if there are no entries for it."""
-        tail, now = state.tail, native.monotonic()
+        """Try to upload the next segment; return False if no entries wait."""
+        tail = state.tail
+        now = native.monotonic()
         changes = self._backlog.after(tail.header.end.index, SEGMENT_BYTES)
         if changes is None:
-            self._stop_writing()  # The next takeover records the gap.
+            # The backlog has overflowed. The next takeover starts a new span.
+            self._stop_writing()
             return True
         if not changes.entries:
             return False
@@ -229,23 +303,25 @@ class SegmentUploader:
     def _encode(
         self, previous: SegmentHeader, changes: Changes, data: list[bytes]
     ) -> tuple[SegmentHeader, bytes]:
-        entries, elapsed_us = changes.entries, self._stopwatch.elapsed_us()
-        terms, first_index = [entry.term for entry in entries], entries[0].index
+        """Return the header and body of the segment after ``previous``."""
+        elapsed_us = self._stopwatch.elapsed_us()
+        terms = [entry.term for entry in changes.entries]
+        first_index = changes.entries[0].index
         times_us, steps = order_times(
             previous, first_index, changes.times_us, elapsed_us
         )
         late = _late_changes(changes.late, data)
         body = msgspec.msgpack.encode(SegmentBody(terms, times_us, data, late))
         header = SegmentHeader(
-            first_index,
-            changes.end,
-            times_us[-1],
-            previous.logged_bytes + len(body),
-            self._feed.store_ids(),
-            self._backlog.last_request(changes.end.index),
-            previous.origin,
-            elapsed_us,
-            steps,
+            first_index=first_index,
+            end=changes.end,
+            time_us=times_us[-1],
+            logged_bytes=previous.logged_bytes + len(body),
+            store_ids=self._feed.store_ids(),
+            last_request=self._backlog.last_request(changes.end.index),
+            origin=previous.origin,
+            elapsed_us=elapsed_us,
+            clock_steps=steps,
             has_peers=self._feed.has_peers(),
             has_etcd_rules=self._feed.has_etcd_rules(),
             deployment=deployment_to_record(self._feed, previous),
@@ -255,21 +331,28 @@ class SegmentUploader:
     def _write(self, tail: Tail, body: bytes = b"") -> bool:
         """Create a segment; return False if its number was taken (invariant 1)."""
         archive = self._archive
+        # Recorded first, because the upload may succeed without a response.
         self.uploads.add_attempt(tail.span, tail.header)
         name = f"{tail.span}/{single(tail.number).path}"
         if not archive.write(name, tail.header, body):
             return False
         self.last_upload_us = now_us()
-        # Uploads go on without permission to read; a base needs this check to succeed.
+        # The name may have been free only because of a merge. If the head cannot be
+        # read, uploads go on; a base backup repeats the check, and insists on it.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
 
 
 def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
-    """Drop the late entries that change nothing before the next exact time."""
-    kept = [len(data)]
+    """Return the offsets for ``SegmentBody.late``, without those that need no warning.
+
+    A late entry may have been committed before its recorded time, so a restore that
+    stops just before it warns. That is needless if the entry is empty, and so are all
+    others up to the next one with an exact time.
+    """
+    kept = [len(data)]  # A sentinel: the next segment may begin with a late change.
     for offset in reversed(late):
         if data[offset] or kept[-1] == offset + 1:
             kept.append(offset)
-    return kept[:0:-1]
+    return sorted(kept[1:])

@@ -1,4 +1,17 @@
-"""Chooses the span that a restore reads, or explains why there is none."""
+"""Chooses the span that a restore reads, or explains why there is none.
+
+A *timeline* is one store's history in the archive. A *span* is a part of it without
+gaps: *base backups*, and the log entries after them. The *target* is the revision or
+time that the user has asked for, or else the newest state. Lists of spans are oldest
+first.
+
+The newest span that has the target wins. But restoring the wrong store's data is worse
+than asking, so ``choose_span`` fails with a list of timelines to choose from if:
+
+- unrelated stores have reached the target (``families.py``);
+- two stores wrote their timelines at the same time;
+- a newer timeline has used the target's revision number for another write.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +21,12 @@ from itertools import islice
 from pathlib import Path
 
 from revstore.errors import ConfigError, StorageError
-from revstore.interfaces.listener import Deployment
 from revstore.interfaces.plugin_tools import file_kind, wrong_kind
 from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
+from revstore_archive.deployments import deployments_of
 from revstore_archive.families import families
-from revstore_archive.objects import Archive, BaseHeader, Origin, SegmentHeader
+from revstore_archive.headers import BaseHeader, Origin
+from revstore_archive.objects import Archive
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
 
@@ -51,7 +65,7 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
 
 
 def archives_below(archive: Archive) -> str:
-    """Return a hint if a URL is one level too short, or else nothing."""
+    """Return a hint if the URL names the folder above an archive, or else ""."""
     for folder in islice(archive.bucket.folders(""), FOLDERS_MAX):
         with suppress(StorageError):  # Such as lost+found.
             if timeline_names(archive, folder):
@@ -64,27 +78,6 @@ def origins(spans: list[Span]) -> dict[str, Origin]:
     return {span.timeline: span.last.origin for span in spans if span.last}
 
 
-def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
-    """Return each timeline's deployment, oldest first."""
-    found: dict[str, Deployment | None] = {span.timeline: None for span in spans}
-    return found | {span.timeline: span.last.deployment for span in spans if span.last}
-
-
-def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
-    """Describe what a store archived after its replacement had been restored, if any."""
-    if (parent := origin.parent) is None or not parent.was_newest:
-        return ""
-    last_index = parent_end.last_request[0] if parent_end.last_request else 0
-    if last_index <= parent.index and parent_end.end.revision <= parent.revision:
-        return ""
-    timeline = parent.span.partition("/")[0]
-    return (
-        f"timeline {timeline} has changes up to revision {parent_end.end.revision} that "
-        f"this store lacks, because it was restored from revision {parent.revision} "
-        f"before they were archived; --timeline {timeline} restores them"
-    )
-
-
 def newest_time_us(spans: list[Span]) -> int:
     """Return the latest time that a member's clock has shown."""
     steps = [step for span in spans if span.last for step in span.last.clock_steps]
@@ -93,7 +86,7 @@ def newest_time_us(spans: list[Span]) -> int:
 
 
 def lacks_base(span: Span) -> str:
-    """Describe a span without a base backup."""
+    """Return the error text for a span without a base backup."""
     reached = (
         f", although it has changes up to {span.moments()[-1]}" if span.last else ""
     )
@@ -104,30 +97,24 @@ def lacks_base(span: Span) -> str:
 
 
 def choose_span(spans: list[Span], target: Target) -> Span:
-    """Return the newest span that has the target. Raises: ConfigError."""
+    """Return the span to restore the target from. Raises: ConfigError."""
     _check_one_store(spans, target)
     candidates = [span for span in spans if has_target(span, target)]
     if not candidates and target.revision is not None:
-        # If a span's last segment is damaged, its end is unknown.
+        # A span whose last segment is damaged has an unknown end, so it may have it.
         damaged = [span for span in spans if not span.is_end_intact]
         candidates = [span for span in damaged if usable_bases(span, target)]
     if not candidates:
         raise _not_archived(spans, target)
     chosen = candidates[-1]
     _check_unambiguous(spans, candidates)
-    own = [span for span in spans if span.timeline == chosen.timeline]
     if target.revision is not None:
         _check_not_reused(spans, chosen, target.revision)
-        # After a gap, the first span has the earlier state with this revision.
-        return next(span for span in candidates if span in own)
-    end_us = max((moment.time_us for moment in chosen.moments()), default=0)
-    if target.time_us is not None and target.time_us > end_us:
-        if chosen != own[-1]:
-            raise _not_archived(own, target)
-        # A timeline's last state lasts only until another timeline starts.
-        later = [span for span in spans if span.timeline > chosen.timeline]
-        if later and started_before(later[0].timeline, target.time_us):
-            raise _not_archived(spans, target)
+        # The spans on both sides of a gap can have the revision. The first has the
+        # state just after its write.
+        return next(span for span in candidates if span.timeline == chosen.timeline)
+    if target.time_us is not None:
+        _check_not_in_gap(spans, chosen, target)
     return chosen
 
 
@@ -155,6 +142,7 @@ def has_target(span: Span, target: Target) -> bool:
     """Return whether a restore of the target could use a span."""
     moments = span.moments()
     if target.revision is not None:
+        # A restored store jumps to a higher revision, and never has those in between.
         if span.last and span.last.has_skipped(target.revision):
             return False
         revisions = [moment.position.revision for moment in moments]
@@ -165,18 +153,19 @@ def has_target(span: Span, target: Target) -> bool:
 
 
 def _check_one_store(spans: list[Span], target: Target) -> None:
-    """Refuse to choose between stores. An idle one looks like a stopped one."""
+    """Refuse to choose between unrelated stores.
+
+    Times cannot decide: an idle store uploads nothing, and so looks like a stopped one.
+    """
     reaching = {span.timeline for span in spans if reaches(span, target)}
-    if (
-        len({family for name, family in families(spans).items() if name in reaching})
-        > 1
-    ):
+    found = {family for name, family in families(spans).items() if name in reaching}
+    if len(found) > 1:
         problem = "the archive has timelines of different stores"
         raise choices(problem, spans, reaching)
 
 
 def reaches(span: Span, target: Target) -> bool:
-    """Return whether a span's store got to the target, be it restorable or not."""
+    """Return whether a span's store got to the target, even if that has expired."""
     if target.revision is not None:
         return any(m.position.revision >= target.revision for m in span.moments())
     if target.time_us is not None and started_before(span.timeline, target.time_us):
@@ -184,18 +173,39 @@ def reaches(span: Span, target: Target) -> bool:
     return has_target(span, target)
 
 
+def _check_not_in_gap(spans: list[Span], chosen: Span, target: Target) -> None:
+    """Refuse a time after a span's end, unless the store may just have been idle."""
+    assert target.time_us is not None
+    end_us = max((moment.time_us for moment in chosen.moments()), default=0)
+    if target.time_us <= end_us:
+        return
+    own = [span for span in spans if span.timeline == chosen.timeline]
+    if chosen != own[-1]:  # Changes were lost between this span and the next.
+        raise _not_archived(own, target)
+    # A timeline's last state lasts only until another timeline starts.
+    later = [span for span in spans if span.timeline > chosen.timeline]
+    if later and started_before(later[0].timeline, target.time_us):
+        raise _not_archived(spans, target)
+
+
 def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
-    """Refuse an older timeline's revision if a newer one had its own of that number."""
+    """Refuse a revision from an older timeline if a newer one has used that number too.
+
+    A store that was restored to an earlier moment counts up again from there. The user
+    probably means its write, which this restore would not deliver.
+    """
     for span in spans:
         if span.timeline <= chosen.timeline or span.last is None:
             continue
-        # An entry adds one revision at most; a restore with a bump has skipped the rest.
         first = next(
             m.position
             for s in spans
             for m in s.moments()
             if s.timeline == span.timeline
         )
+        # The timeline's own writes begin after this revision. An entry adds one
+        # revision at most, so ``revision - index`` is a lower bound even after a bump
+        # by a restore.
         inherited = max(
             span.last.origin.revision, span.last.jumped_to, first.revision - first.index
         )
@@ -217,7 +227,9 @@ def _check_unambiguous(spans: list[Span], candidates: list[Span]) -> None:
     times_us = [moment.time_us for span in own.pop(chosen) for moment in span.moments()]
     seen = origins(spans).get(chosen, Origin()).seen
     for other, others in own.items():
-        if seen and seen[0].startswith(other):  # This needs no clock.
+        if seen and seen[0].startswith(other):
+            # When the chosen timeline started, it noted this one's last segment. That
+            # is more reliable than comparing the clocks of two machines.
             has_continued = (others[-1].name, others[-1].last_number) > seen
         else:
             ends_us = [moment.time_us for span in others for moment in span.moments()]
@@ -240,6 +252,7 @@ def choices(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError
 
 
 def _not_archived(spans: list[Span], target: Target) -> ConfigError:
+    """Return an error that says which moments the archive has instead."""
     wanted = f"revision {target.revision}"
     if target.time_us is not None:
         wanted = format_time(target.time_us)

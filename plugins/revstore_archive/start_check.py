@@ -1,13 +1,30 @@
-"""Stops a member whose data is older than the timeline that it continues.
+"""Stops a member whose data is older than its archive, as after a disk was rolled back.
 
-Each process checks once, before it writes to the archive. A fork that appears later is
-the work of a copy, which must not be able to stop the original. Only an archive that
-looked empty is checked again, for the timelines that it must have had by then.
+Such a member would serve without writes that clients saw acknowledged. So each process
+compares its log with the *tail*, the last uploaded segment, of its store's *timelines*,
+the histories in the archive. It does so before it writes there:
+
+    PENDING --- not behind -------------------------------> PASSED
+      |   |                                                  ^  ^
+      |   +---- no timeline ---> PASSED_EMPTY -- not behind -+  |
+      |                            |                            |
+      | behind              behind |                            | not behind
+      +----------------------------+--------> CATCHING_UP ------+
+                                                   | still behind
+                                                   v
+                                                STOPPED
+
+PASSED is final. A timeline that gets ahead later is the work of a copy of the store,
+and a copy must not be able to stop the original.
+
+Copies of a disk have the same *store IDs*. A restored store has new ones, but its
+timeline is in the same *family* as the original's. ``__init__.py`` has all the terms.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from enum import Enum, auto
 
 from revstore.errors import StorageError, Unavailable
 from revstore.interfaces.listener import DEFAULT_PEER_URL, Feed
@@ -17,10 +34,34 @@ from revstore_archive import catalog
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
 from revstore_archive.deployments import own_tails
-from revstore_archive.log_matching import NO_PROOF, LogMatcher
+from revstore_archive.log_matching import LogMatcher
 from revstore_archive.objects import Archive
 from revstore_archive.times import now_us
 from revstore_archive.upload_record import UploadRecord
+
+
+class State(Enum):
+    PENDING = auto()
+    """The archive has not been read yet."""
+    PASSED_EMPTY = auto()
+    """The archive had no timeline of this store. It may just not be mounted yet, so
+    each takeover checks again, but only the timelines that are older than this process.
+    """
+    CATCHING_UP = auto()
+    """The archive is ahead, but the member's log or its peers may have the rest."""
+    PASSED = auto()
+    STOPPED = auto()
+
+
+def next_state(state: State, *, has_timeline: bool, is_behind: bool) -> State:
+    """Return the state after one comparison with the archive; see the diagram."""
+    if state in (State.PASSED, State.STOPPED):
+        return state
+    if state is State.CATCHING_UP:
+        return State.STOPPED if is_behind else State.PASSED
+    if is_behind:
+        return State.CATCHING_UP
+    return State.PASSED if has_timeline else State.PASSED_EMPTY
 
 
 class StartCheck:
@@ -34,14 +75,29 @@ class StartCheck:
         self._backlog = backlog
         self._matcher = LogMatcher(archive, feed, backlog, uploads)
         self._lock = native.Lock()
-        self._suspects: list[Tail] = []
-        """The timelines, if the member was behind them before it had caught up."""
+        # A joining member gets all its data from peers, which have made the check.
+        self._state = State.PASSED if feed.is_joining else State.PENDING
+        self._tails: list[Tail] = []
+        """The ends of the timelines as first read. Catching up is measured against
+        these, because a running leader keeps moving the real ones.
+        """
         self._started_us = now_us()
-        self._saw_nothing = False
-        """True if the check has passed because the archive had no timeline of this store."""
-        self.has_passed = feed.is_joining
-        self.is_behind = False
-        self.has_bucket_failed = False
+        self._has_bucket_failed = False
+
+    @property
+    def is_behind(self) -> bool:
+        """True once the check has stopped the member."""
+        return self._state is State.STOPPED
+
+    def may_serve(self) -> bool:
+        """Return whether clients need not wait for the check any longer."""
+        if self.is_behind:
+            return False
+        # An outage of the bucket must not become an outage of the store.
+        return self._has_passed() or self._has_bucket_failed
+
+    def _has_passed(self) -> bool:
+        return self._state in (State.PASSED, State.PASSED_EMPTY)
 
     def run(self) -> bool:
         """Return whether the member may archive.
@@ -51,32 +107,44 @@ class StartCheck:
             Unavailable: the member cannot catch up with its peers yet.
         """
         with self._lock:
-            if (self._saw_nothing or not self.has_passed) and not self.is_behind:
-                try:
-                    self._decide()
-                except StorageError:
-                    self.has_bucket_failed = True
-                    raise
-            return self.has_passed and not self.is_behind
+            try:
+                if self._state in (State.PENDING, State.PASSED_EMPTY):
+                    self._compare()
+                if self._state is State.CATCHING_UP:
+                    self._catch_up_and_compare()
+            except StorageError:
+                self._has_bucket_failed = True
+                raise
+            return self._has_passed()
 
     def run_on_follower(self) -> None:
-        """A leader runs the check as part of its takeover. Raises: StorageError."""
-        if not (self.has_passed or self._feed.is_leader()):
+        """Run the check unless it has passed. A leader runs it in its takeover instead.
+
+        Raises: StorageError.
+        """
+        if not (self._has_passed() or self._feed.is_leader()):
             # Waiting for a quorum is no failure of the archive.
             with suppress(Unavailable):
                 self.run()
 
     def is_given_up(self, tail: Tail) -> bool:
-        """Return whether the operator has chosen this store's data over a timeline's."""
+        """Return whether the operator has chosen this store's data over a timeline's.
+
+        ``--force-new-cluster`` does that. If both were forced, the later choice wins.
+        """
         header = tail.header
-        # Without a record in it, a timeline counts as chosen for as long as it was written.
+        # Older headers do not record the time of a choice. Their store was in use up to
+        # its last write, so only a choice after that overrides it.
         chosen_at = (
             header.time_us / 1e6 if header.chosen_at is None else header.chosen_at
         )
         return not self._must_stop_for(chosen_at)
 
     def _must_stop_for(self, other_chosen_at: float) -> bool:
-        """Return whether a timeline that has more writes would stop this member."""
+        """Return whether a timeline that has more writes would stop this member.
+
+        ``other_chosen_at`` is the Unix time at which an operator last chose its data.
+        """
         found = Findings(
             other_has_more=True,
             chosen_at=self._feed.recoveries().chosen_at,
@@ -84,87 +152,95 @@ class StartCheck:
         )
         return decide(found) is Verdict.STOP
 
-    def _decide(self) -> None:
-        feed = self._feed
-        if not self._suspects:
-            own = own_tails(feed, self._tails())
-            self._saw_nothing = not any(
-                t.header.store_ids & feed.store_ids() for t in own
-            )
-            if self._find_ahead(own) is not None:
-                self._suspects, self.has_passed = own, False
-        if self._suspects:
-            # The member's own log, or a peer, may have the rest.
-            feed.catch_up()
-        if (ahead := self._find_ahead(self._suspects)) is None:
-            self.has_passed = True
-        else:
-            self.is_behind = True
-            feed.stop(self._explain(ahead))
-
-    def _tails(self) -> list[Tail]:
+    def _compare(self) -> None:
+        state = self._state
         tails = list(catalog.tails(self._archive))
-        if not self._saw_nothing:
-            return tails
-        return [
-            t for t in tails if catalog.started_before(t.timeline, self._started_us)
-        ]
+        if state is State.PASSED_EMPTY:
+            started_us = self._started_us
+            tails = [t for t in tails if catalog.started_before(t.timeline, started_us)]
+        self._tails = own_tails(self._feed, tails)
+        has_timeline = bool(self._with_store_ids(self._tails))
+        if has_timeline and state is State.PASSED_EMPTY:
+            self._state = State.PASSED
+        is_behind = self._find_ahead(self._tails) is not None
+        self._state = next_state(state, has_timeline=has_timeline, is_behind=is_behind)
+
+    def _catch_up_and_compare(self) -> None:
+        self._feed.catch_up()
+        ahead = self._find_ahead(self._tails)
+        is_behind = ahead is not None
+        self._state = next_state(self._state, has_timeline=True, is_behind=is_behind)
+        if ahead is not None:
+            self._feed.stop(self._explain(ahead))
+
+    def _with_store_ids(self, tails: list[Tail]) -> list[Tail]:
+        """Return the timelines that this store, or a copy of its disks, has written."""
+        ids = self._feed.store_ids()
+        return [tail for tail in tails if tail.header.store_ids & ids]
 
     def _find_ahead(self, tails: list[Tail]) -> Tail | None:
-        """Return the end of the deployment's history, if the member lacks some of it."""
-        ids = self._feed.store_ids()
-        related = [tail for tail in tails if tail.header.store_ids & ids]
-        if not related:
+        """Return a tail with writes that the member lacks; ``tails`` is newest first."""
+        if not (related := self._with_store_ids(tails)):
             return None
+        # A store that was restored from this one has other IDs, but the same family.
         own = related[0]
         family = own.header.origin.family
-        newer = [
-            t for t in tails[: tails.index(own)] if t.header.origin.family == family
-        ]
-        if any(self._is_replacement(tail, own) for tail in newer):
-            return newer[0]
-        return self._find_fork([t for t in related if not self.is_given_up(t)])
+        newer = tails[: tails.index(own)]
+        restored = [tail for tail in newer if tail.header.origin.family == family]
+        if any(self._is_replacement(tail, own) for tail in restored):
+            return restored[0]
+        return self._find_diverged([t for t in related if not self.is_given_up(t)])
 
     def _is_replacement(self, newer: Tail, own: Tail) -> bool:
         """Return whether a store was restored in this one's place, and has taken writes.
 
-        That happens by itself if a disk is missing for one start.
+        ``--restore-if-empty`` does that by itself if a disk is missing for one start.
+        When the disk comes back, its data is stale.
         """
-        parent, owner = newer.header.origin.parent, newer.header.deployment
-        if parent is None or owner is None:
+        header = newer.header
+        parent, deployment = header.origin.parent, header.deployment
+        if parent is None or deployment is None:
             return False
-        shared_urls = set(owner.peer_urls).intersection(self._feed.deployment.peer_urls)
+        # A store that was restored to an earlier moment is not meant as a continuation.
+        if not parent.was_newest:
+            return False
+        shared_urls = set(deployment.peer_urls) & set(self._feed.deployment.peer_urls)
         is_automatic = parent.is_automatic
         if is_automatic is None:
             is_automatic = bool(parent.bumped_to)
-        if not is_automatic:  # A drill by hand may have the default URL too.
+        # Someone who tests a restore by hand has the default URL too, on any machine.
+        if not is_automatic:
             shared_urls.discard(DEFAULT_PEER_URL)
-        first_revision = newer.header.jumped_to or parent.bumped_to or parent.revision
-        return (
-            bool(shared_urls)
-            and parent.was_newest
-            and newer.header.end.revision > first_revision
-            # Otherwise, the two have run side by side.
-            and not catalog.started_before(newer.timeline, own.header.time_us)
-            and self._must_stop_for(catalog.start_time_us(newer.timeline) / 1e6)
-        )
+        if not shared_urls:
+            return False
+        # A replacement that has taken no writes has nothing that this store lacks.
+        first_revision = header.jumped_to or parent.bumped_to or parent.revision
+        if header.end.revision <= first_revision:
+            return False
+        # If this store wrote after the other had started, the two ran side by side.
+        if catalog.started_before(newer.timeline, own.header.time_us):
+            return False
+        # A restore is a choice of data too, which only a later choice overrides.
+        return self._must_stop_for(catalog.start_time_us(newer.timeline) / 1e6)
 
-    def _find_fork(self, tails: list[Tail]) -> Tail | None:
+    def _find_diverged(self, tails: list[Tail]) -> Tail | None:
         """Return the end of this store's history, if it has requests that we lack."""
         matcher = self._matcher
         if not any(map(matcher.has_diverged, tails)):
             return None
-        # A copy that has diverged founds a family, while a gap keeps the store's.
-        proved = (tail for tail in tails if matcher.relation(tail) not in NO_PROOF)
-        family = next(proved, tails[0]).header.origin.family
+        # Some of the timelines may be a copy's. A copy that diverges starts a new
+        # family, so follow the family of the newest timeline that is known to be ours.
+        own = (tail for tail in tails if matcher.relation(tail).is_own)
+        family = next(own, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)
-        last = newest.header.last_request
-        lacks_only_elections = last and last == self._backlog.last_request(last[0])
-        if lacks_only_elections or not matcher.has_diverged(newest):
+        # If we have its last request, we lack only elections, which change no data.
+        request = newest.header.last_request
+        if request and request == self._backlog.last_request(request[0]):
             return None
-        return newest
+        return newest if matcher.has_diverged(newest) else None
 
     def _explain(self, ahead: Tail) -> str:
+        """Return the error message with which the member stops."""
         first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"

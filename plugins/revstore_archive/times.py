@@ -1,4 +1,9 @@
-"""Parses the times that people type, and formats Unix microseconds."""
+"""Parses the times that people give to ``--to-time``, and formats Unix microseconds.
+
+People paste times from logs, mail and shells, so many forms are accepted. But a wrong
+guess would restore the wrong data, so anything ambiguous is rejected with advice, above
+all a time without a zone.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +31,7 @@ _CLOCK = (
 _WEEKDAY = r"(?:[a-z]{3,9},? )?"
 _MONTH = "(?P<month>[a-z]{3,9})"
 _FORMS = (
+    # ISO 8601 and its loose variants, then its compact form.
     rf"(?P<year>\d{{4}})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)(?:,? |[t_]){_CLOCK}"
     r" ?(?P<zone>.*)",
     r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)t(?P<hour>\d\d)(?P<minute>\d\d)"
@@ -57,12 +63,14 @@ def parse_time(value: str | datetime) -> int:
                 f"{value} has no time zone, so it is ambiguous; set tzinfo"
             )
         return (value - EPOCH) // MICROSECOND
+    # Pasted text may have typographic spaces, minus signs and quotes.
     text = unicodedata.normalize("NFKC", value).replace("\u2212", "-")
     text = " ".join(text.split()).strip("\"'\u2018\u2019\u201c\u201d")
     if text.lower() == "now":
         return now_us()
     if match := re.fullmatch(r"(?i)([^-].*) ago|-(\d.*)", text):
         return now_us() - parse_duration(match[1] or match[2]) // 1000
+    # Unix seconds.
     if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
         return int(Decimal(text.lstrip("@")) * 1_000_000)
     for form in _FORMS:
@@ -96,6 +104,7 @@ def _to_datetime(text: str, fields: dict[str, str]) -> datetime:
         )
     except ValueError as exc:
         raise ValueError(f"{text!r} is not a valid time: {exc}") from None
+    # The two differ only in the hour that daylight saving time repeats or skips.
     if moment.utcoffset() != moment.replace(fold=1).utcoffset():
         raise ValueError(
             f"{text!r} is ambiguous, because the clocks change then; write an offset "
@@ -114,6 +123,7 @@ def _month(word: str) -> int:
 
 
 def _zone(text: str, name: str) -> tzinfo:
+    """Return the zone ``name``. ``text`` is the whole input, for error messages."""
     if not name:
         local = f"{datetime.now().astimezone():%z}"
         raise ValueError(

@@ -1,8 +1,13 @@
-"""A member's own record of its place in the archive, kept next to its data.
+"""A member's record of what it has archived, in a file next to its data.
 
-It proves that a span is this member's past when the entries are no longer there to
-compare. A copy of the data directory has a copy of it, which covers only the segments
-from before the copy. Without it a member has less proof, so it is not synced.
+A leader may continue a *span*, a series of uploaded *segments* of log entries, only if
+the last segment is part of its own history. Normally it compares the entries
+(``log_matching.py``). After a long outage it no longer has them, and this record
+answers instead, much as ``archive_status`` does in PostgreSQL.
+
+A copy of the data directory has the record too, but only for the segments from before
+the copy, which are its history as well. If the file is lost, the member at worst starts
+a new timeline. So it is not synced, and errors are ignored.
 """
 
 from __future__ import annotations
@@ -13,23 +18,27 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from revstore_archive.objects import Origin, SegmentHeader
+from revstore_archive.headers import Origin, SegmentHeader
 
 FILE = "archive.json"
 ATTEMPTS_MAX = 64
+"""Limits the size of the file during a long outage."""
 FORMER_SPANS_MAX = 8
 
 
 class _Record(msgspec.Struct, frozen=True):
+    """The file's JSON."""
+
     span: str = ""
+    """The span that this member has last written to, as ``TIMELINE/SPAN``."""
     index: int = 0
     """Up to this entry, ``span`` is this member's history."""
     attempts: tuple[str, ...] = ()
-    """Later uploads, which may have succeeded without a response."""
+    """Fingerprints of later uploads, which may have succeeded without a response."""
     former: tuple[tuple[str, int], ...] = ()
-    """Earlier values of ``span`` and ``index``, for an archive that was away."""
+    """Earlier values of ``span`` and ``index``, in case an unmounted archive returns."""
     restored_from: Origin | None = None
-    """Only in a directory that was restored before stores had ``Restore.note``."""
+    """A restored store's origin, if its data does not have it as ``Restore.note``."""
     was_outvoted: bool = False
 
 
@@ -47,7 +56,7 @@ class UploadRecord:
 
     @property
     def span(self) -> str:
-        """The span that this member has last written or followed, if any."""
+        """The span that this member has last written to, or ""."""
         return self._record.span
 
     @property
@@ -61,15 +70,19 @@ class UploadRecord:
 
     @property
     def was_outvoted(self) -> bool:
-        """Set if the span may restore to other data, until the member has begun one."""
+        """True if the data has differed from the majority's since the last upload.
+
+        Replaying its span may then give other data than it has, so it starts a new one.
+        """
         return self._record.was_outvoted
 
     def covers(self, span: str, index: int) -> bool:
+        """Return whether a span is known to be this member's history up to an entry."""
         return index <= self._spans().get(span, -1)
 
     def has(self, span: str, header: SegmentHeader) -> bool:
         """Return whether a segment is known to be part of this member's history."""
-        is_attempt = _mark(span, header) in self._record.attempts
+        is_attempt = _fingerprint(span, header) in self._record.attempts
         return is_attempt or self.covers(span, header.end.index)
 
     def set_outvoted(self) -> None:
@@ -79,34 +92,39 @@ class UploadRecord:
         """Record a segment before it is uploaded."""
         attempts = self._record.attempts
         # In a long outage, the first attempts are the likeliest to have arrived.
-        attempts = (*attempts[: ATTEMPTS_MAX - 1], _mark(span, header))
+        attempts = (*attempts[: ATTEMPTS_MAX - 1], _fingerprint(span, header))
         self._save(replace(self._record, attempts=attempts))
 
     def confirm(self, span: str, header: SegmentHeader) -> None:
         """Record a segment that is in the archive, and part of this member's history."""
+        # This also clears the attempts and ``was_outvoted``, which are settled now.
         former = [each for each in self._spans().items() if each[0] != span]
         self._save(
             _Record(span, header.end.index, former=tuple(former[-FORMER_SPANS_MAX:]))
         )
 
     def _spans(self) -> dict[str, int]:
+        """Return the last confirmed index of each span, oldest span first."""
         record = self._record
-        return dict(record.former) | (
-            {record.span: record.index} if record.span else {}
-        )
+        spans = dict(record.former)
+        if record.span:
+            spans[record.span] = record.index
+        return spans
 
     def close(self) -> None:
         """Stop writing, because the directory is about to be unlocked."""
         self._path = None
 
     def _save(self, record: _Record) -> None:
-        is_new, self._record, path = record != self._record, record, self._path
-        if is_new and path is not None:
+        has_changed = record != self._record
+        self._record = record
+        if has_changed and (path := self._path) is not None:
             with suppress(OSError):
                 partial = path.with_suffix(".tmp")
                 partial.write_bytes(msgspec.json.encode(record))
                 partial.replace(path)
 
 
-def _mark(span: str, header: SegmentHeader) -> str:
+def _fingerprint(span: str, header: SegmentHeader) -> str:
+    """Identify a segment. Request IDs are unique, so that of a diverged copy differs."""
     return msgspec.json.encode((span, header.end, header.last_request)).decode()

@@ -1,4 +1,8 @@
-"""A background thread that repeats one step, and backs off while it fails."""
+"""A background thread that repeats one step, and backs off while it fails.
+
+``archiver.py`` runs each of its jobs on one. At shutdown it *drains* the worker that
+uploads log entries: it asks for a last round of steps, and polls until that has ended.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,10 @@ WARNING_INTERVAL_S = 60.0
 
 
 class Worker:
-    """Calls ``step(is_draining)``, which returns True if it has more to do at once."""
+    """Calls ``step(is_draining)``, which returns True if it has more to do at once.
+
+    Otherwise, the next call follows after ``POLL_S``, or after a back-off if it raised.
+    """
 
     def __init__(
         self, name: str, step: Callable[[bool], bool], slowness: int = 1
@@ -51,7 +58,10 @@ class Worker:
         self.wake()
 
     def drain(self) -> bool:
-        """Return whether the remaining work has been done, or has failed for good."""
+        """Ask for the last steps; return True once they are done or failed for good.
+
+        It does not block, so call it repeatedly.
+        """
         if not self._is_draining:
             self._is_draining = True
             self.wake()
@@ -66,21 +76,23 @@ class Worker:
         delay_s = POLL_S
         while not self.is_closed:
             self._wake.clear()
+            # Read before the step: one that began before the drain may have left work.
             is_final = self._is_draining
             try:
                 if self.step(is_final):
                     continue
                 delay_s = POLL_S
-            except BaseException as exc:  # A panic in a library is no Exception.
+            except BaseException as exc:  # A panic in Rust code is not an Exception.
                 self._report(exc)
                 if isinstance(exc, TransientError):
-                    is_final = False
+                    is_final = False  # Worth a retry, even at shutdown.
                 else:
                     self.lasting_failures += 1
                 delay_s = min(2 * delay_s, self._slowness * BACKOFF_MAX_S)
                 if self._is_hurried:
                     delay_s = min(delay_s, HURRIED_DELAY_MAX_S)
-            # The steps go on, because another worker may still need this one.
+            # A drained worker keeps running, because another one may still need its
+            # help.
             self.is_drained |= is_final
             self._wake.wait(delay_s)
 

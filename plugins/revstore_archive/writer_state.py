@@ -1,4 +1,9 @@
-"""What the archiver's threads share while their member writes to a span."""
+"""The state that the archiver's threads share while their member is the writer.
+
+The *writer* is the leader that uploads to a *span*: a series of numbered *segments* of
+log entries, with *base backups* to replay them on. Each field is assigned by one thread
+only, so there is no lock.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +14,16 @@ from typing import NamedTuple
 
 from revstore.interfaces.listener import BackupStream, Feed
 from revstore_archive.catalog import Tail
-from revstore_archive.objects import BaseHeader
+from revstore_archive.headers import BaseHeader
 from revstore_archive.times import now_us
 
 SIZES_MAX = 10_000
+"""Bounds ``WriterState.sizes`` while ``Maintenance`` takes none."""
 
 
 class PendingBase(NamedTuple):
+    """A backup that has been opened, to be uploaded as a base backup."""
+
     stream: BackupStream
     time_us: int
     """No entry in the backup is later than this."""
@@ -27,18 +35,22 @@ def open_base(feed: Feed) -> PendingBase:
 
 @dataclass(eq=False)
 class WriterState:
-    """Lasts from a takeover until the member stops writing to the span."""
+    """Lasts from the member's first look at the span until it stops writing there.
+
+    Threads compare it by identity, to notice that their work has become obsolete.
+    """
 
     # Written by ``SegmentUploader``.
     tail: Tail
+    """The span's last segment."""
     head: int = -1
-    """The number in the span's head. Only earlier segments may be merged."""
+    """The number in the span's ``head`` object. Only earlier segments are merged."""
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
-    """The numbers and uncompressed sizes of new segments, for ``Maintenance`` to take."""
+    """The numbers and uncompressed sizes of new segments, for ``Maintenance``."""
     deposed_at: float = inf
-    """When the member was found not to lead, by the monotonic clock."""
+    """The monotonic time at which the member was first seen not to lead."""
 
     # Written by ``BaseUploader``.
     base: BaseHeader | None = None
@@ -46,11 +58,14 @@ class WriterState:
 
     # Written by ``Maintenance``.
     unchecked_since_us: int | None = None
-    """None while the last check has shown that the span restores up to ``tail``."""
+    """The Unix time since which the span is not known to be restorable. It is None
+    while the last check of the base and the segments after it (``chain.py``) has
+    passed.
+    """
     broken_base: BaseHeader | None = None
-    """A base from which it does not."""
+    """A base for which that check has failed. ``BaseUploader`` then takes a new one."""
     is_overtaken: bool = False
-    """Another writer has continued the span."""
+    """True if another member has continued the span, so this one must stop."""
 
     @property
     def span(self) -> str:

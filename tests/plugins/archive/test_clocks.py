@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 import revstore
-from revstore_archive import clocks, retention
+from revstore_archive import retention, stopwatch
 from revstore_archive.times import format_time
 from tests.plugins.archive.support import write, write_with_bases
 from tests.support.process import wait_for
@@ -72,9 +72,9 @@ def test_steps_expire_nothing(fault, url, tmp_path, step, expiries):
 
 def test_elapsed_time_adds_up_over_restarts(url, tmp_path, step, expiries, monkeypatch):
     """Bases expire once enough time has really passed, also in several processes."""
-    days, monotonic_us = [], clocks._monotonic_us
+    days, monotonic_us = [], stopwatch._monotonic_us
     monkeypatch.setattr(
-        clocks, "_monotonic_us", lambda: monotonic_us() + sum(days) * 86400 * 10**6
+        stopwatch, "_monotonic_us", lambda: monotonic_us() + sum(days) * 86400 * 10**6
     )
     options = {"archive_retention": "7d", "archive_base_interval": "1ns"}
     oldest = []
@@ -114,7 +114,7 @@ def test_time_after_a_step_back(url, tmp_path, step, capsys):
 def test_clock_that_was_far_ahead(url, tmp_path, step, late_uploads, monkeypatch):
     """Entries from a wrong future hide none of the moments after the correction."""
     if late_uploads:  # No time seems to pass between them, so the step seems earlier.
-        monkeypatch.setattr(clocks, "_monotonic_us", lambda: 0)
+        monkeypatch.setattr(stopwatch, "_monotonic_us", lambda: 0)
     with open_store(tmp_path / "data", url, archive_base_interval="1ns") as store:
         moments = [put_at(store, url, step, days=n) for n in (0, 900, -900, 1)]
     for moment, state in moments[1:]:

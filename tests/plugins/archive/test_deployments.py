@@ -13,9 +13,9 @@ from msgspec.structs import replace
 import revstore
 from revstore.cli.files import temporary_copy
 from revstore.errors import ConfigError, CorruptionError
-from revstore_archive import backlog, segments, takeover
+from revstore_archive import backlog, new_span, segments, takeover
+from revstore_archive.deployments import deployments_of
 from revstore_archive.keys import new_key
-from revstore_archive.selection import deployments_of
 from revstore_archive.times import format_time, now_us
 from revstore_commands.offline.commands.restore_url import restore_if_empty
 from revstore_library.embedded.settings import make_settings
@@ -96,9 +96,9 @@ def tokens(url):
 
 @contextmanager
 def older_release():
-    """Archive as the releases before 0.6 do."""
+    """Write segment headers that name no deployment."""
     with pytest.MonkeyPatch.context() as patch:
-        for module in (segments, takeover):
+        for module in (segments, new_span):
             patch.setattr(module, "deployment_to_record", lambda *_: None)
         patch.setattr(takeover, "may_continue", lambda *_: True)
         yield

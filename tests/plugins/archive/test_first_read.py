@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import itertools, os, sys, threading, msgspec
-from revstore_archive.objects import LogPosition, SegmentHeader
+from revstore_archive.headers import LogPosition, SegmentHeader
 
 header = SegmentHeader(1, LogPosition(1, 1, 1), 1, 1, frozenset({1}))
 data, results, calls = msgspec.json.encode(header), [], itertools.count()

@@ -5,8 +5,8 @@ import shutil
 import pytest
 
 from revstore.interfaces.listener import LogPosition
+from revstore_archive.headers import SegmentHeader
 from revstore_archive.history import ArchivedHistory
-from revstore_archive.objects import SegmentHeader
 from tests.support.cluster import Cluster, free_host
 from tests.support.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.process import wait_for

@@ -12,6 +12,7 @@ import revstore
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore_archive import backlog, bases, objects, reader, retention
 from revstore_archive.buckets import DirectoryBucket
+from revstore_archive.headers import Head
 from revstore_archive.options import open_archive
 from tests.plugins.archive.support import metrics_of, write_with_bases
 from tests.support.process import wait_for
@@ -296,7 +297,7 @@ def test_newer_format_is_refused(url, tmp_path, monkeypatch):
     head = f"{spans(url)[0].name}/head"
     with monkeypatch.context() as patch:
         patch.setattr(objects, "FORMAT", 99)
-        open_archive(url, {}).write(head, objects.Head(0), replace=True)
+        open_archive(url, {}).write(head, Head(0), replace=True)
     with pytest.raises(FormatError, match="upgrade revstore"):
         revstore.restore(url, tmp_path / "new")
 

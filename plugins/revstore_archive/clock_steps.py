@@ -1,0 +1,129 @@
+"""Keeps ``--to-time`` right when a leader's wall clock is set back.
+
+Entries are stored with the times that the leader's clock showed. Forcing them to
+increase would let one wrong date spoil all later ones. So the writer records each
+*step* back (``order_times``). Between two steps, times only increase; that stretch is a
+*pass*. A time can occur in several passes, and a restore first picks one
+(``resolve_time``).
+
+A *timeline* is one store's history in the archive, and a *span* is a part of it without
+gaps, with *base backups* from which a restore can start.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from revstore_archive.catalog import Span
+from revstore_archive.headers import ClockStep, SegmentHeader
+from revstore_archive.times import format_time, now_us
+
+SKEW_MAX_US = 1_000_000
+"""A smaller step back, as between two leaders, is evened out instead of recorded."""
+STEPS_MAX = 16
+"""Every segment's header repeats the steps, so only the latest are kept."""
+
+
+class _Pass(NamedTuple):
+    spans: list[Span]
+    """The timeline, narrowed to the entries of this pass."""
+    end: ClockStep | None
+    """The step that ends it, or None for the last pass."""
+
+
+def order_times(
+    previous: SegmentHeader, first_index: int, times_us: Sequence[int], elapsed_us: int
+) -> tuple[list[int], tuple[ClockStep, ...]]:
+    """Return the times to store for a new segment, and the timeline's steps after it.
+
+    ``previous`` is the last segment, and ``elapsed_us`` is the ``Stopwatch``'s reading.
+    """
+    last_us = previous.time_us
+    steps = previous.clock_steps
+    ordered = list(times_us)
+    for offset, time_us in enumerate(ordered):
+        if time_us >= last_us:
+            last_us = time_us
+        elif time_us >= last_us - SKEW_MAX_US:
+            ordered[offset] = last_us
+        else:
+            # Estimate the clock's reading at the step. It ran on after the last entry
+            # for as long as the store was idle.
+            idle_us = 1 if offset else max(elapsed_us - previous.elapsed_us, 1)
+            steps += (ClockStep(first_index + offset, last_us + idle_us, time_us),)
+            last_us = time_us
+    return ordered, steps[-STEPS_MAX:]
+
+
+def resolve_time(spans: list[Span], time_us: int) -> list[Span]:
+    """Return the spans, with each timeline narrowed to one pass that has the time."""
+    timelines = groupby(spans, lambda span: span.timeline)
+    return [span for _, own in timelines for span in _resolve(list(own), time_us)]
+
+
+def _resolve(spans: list[Span], time_us: int) -> list[Span]:
+    """Choose the pass for the spans of one timeline, and warn if there are several."""
+    steps = next((span.last.clock_steps for span in spans[::-1] if span.last), ())
+    passes = [
+        _Pass(narrowed, end)
+        for start, end in pairwise([None, *steps, None])
+        if (narrowed := _between(spans, start, end, time_us))
+    ]
+    if len(passes) < 2:
+        return passes[0].spans if passes else spans
+    now = now_us()
+
+    def ran_ahead(each: _Pass) -> bool:
+        return each.end is not None and time_us <= now < each.end.from_us
+
+    # Prefer the first pass, which has no write from after the time. But a clock that
+    # ran ahead of the present was wrong, and its pass would hide all writes since.
+    chosen = next((each for each in passes if not ran_ahead(each)), passes[-1])
+    step = passes[0].end
+    assert step is not None
+    warning = (
+        f"the leader's clock went back from {format_time(step.from_us)} to "
+        f"{format_time(step.to_us)}, so it passed {format_time(time_us)} more than "
+        f"once; this is the {'first' if chosen is passes[0] else 'later'} pass, and "
+        "--to-revision selects any other moment"
+    )
+    return [span._replace(warning=warning) for span in chosen.spans]
+
+
+def _between(
+    spans: list[Span], start: ClockStep | None, end: ClockStep | None, time_us: int
+) -> list[Span]:
+    """Narrow the spans to the pass between two steps; return [] if it lacks the time.
+
+    None stands for the start or the end of the timeline.
+    """
+    if start and time_us < start.to_us:
+        return []
+    first_index = start.index if start else 0
+    end_index = end.index if end else sys.maxsize
+    narrowed = []
+    for span in spans:
+        # A base from an earlier pass can be replayed into this one. Its time may look
+        # later, so it counts as taken at the step.
+        bases = [
+            replace(base, time_us=min(base.time_us, start.to_us))
+            if start and base.position.index < first_index
+            else base
+            for base in span.bases
+            if base.position.index < end_index
+        ]
+        if bases or end is None:
+            narrowed.append(
+                span._replace(bases=bases, time_indexes=range(first_index, end_index))
+            )
+    times_us = [base.time_us for span in narrowed for base in span.bases]
+    # The clock may have been set back before it reached the time. ``from_us`` is only
+    # an estimate, so a base with a later time overrides it.
+    if end and time_us > max([end.from_us - 1, *times_us]):
+        return []
+    return narrowed if any(each <= time_us for each in times_us) else []

@@ -1,0 +1,240 @@
+"""Chooses the deployment whose data a restore gets, if several share an archive.
+
+A *deployment* is one installation of a store, named by its ``--initial-cluster-token``.
+A *drill* is a trial restore beside the running original. A *timeline* is one store's
+history in the archive, and a ``Span`` is a part of one. The newest timeline is no safe
+choice: it may be a drill's, and an idle original looks just like a stopped one.
+
+So a restore takes the first of these that has the requested moment, its *target*:
+
+1. The timelines with its own token.
+2. The timelines that were written at its own URLs, as before a change of the token.
+3. All timelines, if they are from one deployment. Otherwise, it lists them and fails.
+
+Older segment headers name no deployment. Such an *unrecorded* timeline is attributed by
+the client URLs of the members in its data. ``selection.py`` then picks a single span.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+
+from google.protobuf.message import DecodeError
+
+from revstore.errors import ConfigError
+from revstore.interfaces.listener import (
+    Deployment,
+)
+from revstore.proto.raft_internal_pb2 import InternalRaftRequest
+from revstore_archive.catalog import Span
+from revstore_archive.deployments import deployments_of, shares_peer_url
+from revstore_archive.headers import SegmentHeader
+from revstore_archive.objects import Archive, DamagedObjectError
+from revstore_archive.options import Target
+from revstore_archive.reader import SpanReader
+from revstore_archive.selection import choices, has_target, reaches
+
+CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
+"""Finds members' records in a base backup's raw bytes, which spares opening the file."""
+RECORD_BYTES_MAX = 4096
+"""The overlap between two parts of a backup, for a record that straddles them."""
+SEVERAL = "the archive has timelines of several deployments"
+
+
+def spans_for(
+    archive: Archive, spans: list[Span], deployment: Deployment | None, target: Target
+) -> list[Span]:
+    """Return the spans that a restore may use. Without a deployment, rule 3 applies.
+
+    Raises:
+        ConfigError: any of several stores may be the one that is meant.
+        StorageError: the bucket cannot be read.
+    """
+    if not any(deployments_of(spans).values()):
+        return spans
+    problem = SEVERAL
+    if deployment is not None:
+        for timelines in _own_timelines(archive, spans, deployment):
+            own = [span for span in spans if span.timeline in timelines]
+            if any(has_target(span, target) for span in own):
+                _check_one_place(own, deployment, target)
+                return own
+        problem = (
+            f"the archive has no timeline of deployment {deployment.token!r} for this "
+            "restore, but timelines of several others"
+        )
+    _check_one_deployment(archive, spans, target, problem)
+    return spans
+
+
+def deployment_warnings(spans: list[Span]) -> list[str]:
+    """Return a warning if a restore would have to name its deployment or timeline."""
+    return [SEVERAL] if len(_distinct_tokens(spans)) > 1 else []
+
+
+def other_deployments(spans: list[Span], chosen: str) -> str:
+    """Return a warning if a restored timeline may not be the one that was meant."""
+    recorded = {
+        name: owner.token for name, owner in deployments_of(spans).items() if owner
+    }
+    others = {
+        n: token for n, token in recorded.items() if token != recorded.get(chosen)
+    }
+    if not others:
+        return ""
+    newest = max(others)
+    return (
+        f"restored {_describe(chosen, recorded.get(chosen))}, but the archive also has "
+        f"{_describe(newest, others[newest])}; if that one has the data that you need, "
+        "restore it by its ID"
+    )
+
+
+def _describe(timeline: str, token: str | None) -> str:
+    return f"timeline {timeline}" + (f" of deployment {token!r}" if token else "")
+
+
+def _own_timelines(
+    archive: Archive, spans: list[Span], deployment: Deployment
+) -> Iterator[set[str]]:
+    """Yield the timelines for rule 1, and then those for rule 2."""
+    by_timeline = deployments_of(spans)
+    recorded = {name: owner for name, owner in by_timeline.items() if owner}
+    unrecorded = by_timeline.keys() - recorded.keys()
+
+    def unrecorded_after(timeline: str) -> set[str]:
+        """Return the later unrecorded timelines whose data lists this member."""
+        last_spans = {
+            span.timeline: span for span in spans if span.bases or span.problems
+        }
+        return {
+            name
+            for name in unrecorded & last_spans.keys()
+            if name > timeline and _has_member(archive, last_spans[name], deployment)
+        }
+
+    if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
+        # A later unrecorded timeline can be ours too, after a downgrade.
+        yield own | unrecorded_after(max(own))
+    at_own_urls = {
+        n for n, owner in recorded.items() if shares_peer_url(owner, deployment)
+    }
+    yield at_own_urls | unrecorded_after("")
+
+
+def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
+    """Return whether a span's data has a member at a deployment's client URLs."""
+    try:
+        if span.bases:
+            found = _client_urls(SpanReader(archive, span, span.bases[-1]))
+            return any(url in deployment.client_urls for url in found)
+    except ConfigError:  # It has another key.
+        return False
+    except DamagedObjectError:
+        pass
+    return True  # Damage must be reported, not bypassed with older data.
+
+
+def _client_urls(reader: SpanReader) -> Iterator[str]:
+    """Yield the URLs that members have published, in a base backup or after it."""
+    previous = b""
+    for part in reader.parts():
+        for urls in CLIENT_URLS.findall(previous[-RECORD_BYTES_MAX:] + part):
+            with suppress(ValueError):  # A user's value can match too.
+                yield from json.loads(urls)
+        previous = part
+    for _, body in reader.segments():
+        for data in body.requests:
+            yield from _published_urls(data)
+
+
+def _published_urls(data: bytes) -> Collection[str]:
+    try:
+        request = InternalRaftRequest.FromString(data)
+    except DecodeError:
+        return ()
+    return request.cluster_member_attr_set.member_attributes.client_urls
+
+
+def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
+    """Raise ConfigError if the newest store ran elsewhere, and an older one ran here.
+
+    The newer one may be a drill that had no token of its own.
+    """
+    fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
+    urls = set(deployment.peer_urls)
+    local = [
+        (timeline, header)
+        for timeline, header in fitting
+        if header.deployment and urls.intersection(header.deployment.peer_urls)
+    ]
+    if not local:
+        return
+    (own_name, own), (newest_name, newest) = local[-1], fitting[-1]
+    is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
+    if newest.deployment and not is_same_store:
+        problem = (
+            "a newer store with this token has run at other peer URLs, as drills do"
+        )
+        raise choices(problem, spans, {own_name, newest_name})
+
+
+def _check_one_deployment(
+    archive: Archive, spans: list[Span], target: Target, problem: str
+) -> None:
+    """Raise ConfigError if several deployments have the target (rule 3)."""
+    fitting = [span for span in spans if _fits(span, target)]
+    if len(_distinct_tokens(fitting)) > 1 or _has_unrecorded_deployment(
+        archive, fitting
+    ):
+        raise choices(problem, spans, {span.timeline for span in fitting})
+
+
+def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
+    """Return whether the newest unrecorded timeline is from yet another deployment."""
+    by_timeline = deployments_of(spans)
+    recorded = [owner for owner in by_timeline.values() if owner]
+    unrecorded = [s for s in spans if s.bases and not by_timeline[s.timeline]]
+    if not (recorded and unrecorded):
+        return False
+    span = unrecorded[-1]
+    try:
+        urls = set(_client_urls(SpanReader(archive, span, span.bases[-1])))
+    except (ConfigError, DamagedObjectError):  # It has another key, or is damaged.
+        return True
+    # An embedded store publishes no URLs.
+    return bool(urls) and not any(urls.intersection(o.client_urls) for o in recorded)
+
+
+def _fits(span: Span, target: Target) -> bool:
+    """Return whether a span's store got to the target itself, rather than inherit it."""
+    first = span.last.origin.revision if span.last else 0
+    starts_later = target.revision is not None and first > target.revision
+    return reaches(span, target) and not starts_later
+
+
+def _distinct_tokens(spans: list[Span]) -> set[str]:
+    """Return one token per deployment. A store that changed its token counts once."""
+    tokens: set[str] = set()
+    newest: dict[str, SegmentHeader] = {}
+    for header in (span.last for span in spans if span.last):
+        if (owner := header.deployment) is None:
+            continue
+        tokens -= {token for token, old in newest.items() if _is_renamed(old, header)}
+        tokens.add(owner.token)
+        newest[owner.token] = header
+    return tokens
+
+
+def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
+    """Return whether two headers are from one store, which has only changed its token.
+
+    A restored store would have other IDs, and a copy of the disk other URLs.
+    """
+    assert old.deployment is not None
+    assert new.deployment is not None
+    is_same_store = bool(old.store_ids & new.store_ids)
+    return is_same_store and shares_peer_url(old.deployment, new.deployment)

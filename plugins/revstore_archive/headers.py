@@ -1,0 +1,209 @@
+"""The stored headers of the archive's objects, and the body of a segment.
+
+A *timeline* is one store's history, and a *span* is a part of it without gaps. A span
+has *base backups*, full copies of the store, and numbered *segments* with the log
+entries after them. ``__init__.py`` defines the other terms, and ``objects.py`` the
+envelope.
+
+Each segment's header repeats all that is known about its timeline, because older
+segments expire. Times are Unix microseconds.
+
+The field names are part of the format. A field can be added if it has a default, which
+stands for the objects that lack it. Readers ignore the fields that they do not know, so
+members of two releases can take turns as the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from revstore.interfaces.listener import Deployment, LogPosition, StateHashes
+from revstore.interfaces.recoveries import Recoveries
+from revstore.proto.raft_internal_pb2 import InternalRaftRequest
+from revstore.types import Entry, EntryType
+
+AUTHENTICATE_TAG = b"\xa2\x3f"
+"""The protobuf tag of ``InternalRaftRequest.authenticate``. A request without these
+bytes is no login, and need not be parsed.
+"""
+
+
+class Parent(msgspec.Struct, frozen=True):
+    """The archived state that a store was restored to; by default, an empty store."""
+
+    span: str = ""
+    index: int = 0
+    revision: int = 1
+    was_newest: bool = False
+    """True if the restore asked for the newest state, meaning to lose nothing."""
+    is_start: bool = False
+    """True if the new timeline starts with exactly this state. It can then be restored
+    by way of the parent, before its own first base backup is complete.
+    """
+    drops_nospace: bool = False
+    """True if the restore left out NOSPACE alarms, so a replay must drop them too."""
+    bumped_to: int = 0
+    """If not 0, like ``is_start``, but the restore raised the revision to this."""
+    is_automatic: bool | None = None
+    """True for ``--restore-if-empty``. If it is None, ``bumped_to`` shows that."""
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The ancestry of a timeline. It is fixed when the timeline starts."""
+
+    family: str = ""
+    """A random ID, shared by a store and those that were restored from its archive."""
+    revision: int = 0
+    """The revision that the store inherited. Later ones are the timeline's own."""
+    seen: tuple[str, int] | None = None
+    """The last span and segment number of the previous timeline, when this one started.
+    None if the archive looked empty. If there are more by now, two stores ran at once.
+    """
+    parent: Parent | None = None
+    first_revision: int = 0
+    """The revision of the first base backup, which can be later than ``revision``."""
+    succeeds: str = ""
+    """The family that this one replaces, after ``--force-new-cluster``."""
+
+
+class ClockStep(msgspec.Struct, frozen=True):
+    """A step back of the leader's clock, just before the entry ``index``."""
+
+    index: int
+    from_us: int
+    to_us: int
+
+
+class SegmentHeader(msgspec.Struct, frozen=True):
+    """Describes the entries from ``first_index`` to ``end``, and their timeline."""
+
+    first_index: int
+    end: LogPosition
+    time_us: int
+    """The time of the last entry."""
+    logged_bytes: int
+    """The uncompressed size of the span's segments up to this one."""
+    store_ids: frozenset[int]
+    """The random IDs of the members' logs. A copy keeps them; a restore does not."""
+    last_request: tuple[int, int] | None = None
+    """The index and the unique ID of the last request up to ``end``, if known. Copies
+    of a store that have diverged differ here, even at the same index and term.
+    """
+    origin: Origin = Origin()
+    elapsed_us: int = 0
+    """The timeline's age by monotonic clocks; see ``stopwatch.py``."""
+    clock_steps: tuple[ClockStep, ...] = ()
+    """The timeline's most recent steps; see ``clock_steps.py``."""
+    is_sealed: bool = False
+    """True in the empty segment that closes a span. No segment may follow it."""
+    has_peers: bool | None = None
+    """None in headers that lack the field; read ``is_from_cluster`` instead."""
+    has_etcd_rules: bool = False
+    """True if the entries must not be replayed by the legacy apply rules. It is only
+    kept for writers that choose between formats 2 and 3 when they merge segments.
+    """
+    deployment: Deployment | None = None
+    """The installation that writes the timeline. A writer that does not know the field
+    drops it, so it can be None even after segments that have it.
+    """
+    skipped: tuple[int, int] | None = None
+    """The revision that the store was restored to, and the one that it jumped to from
+    there to get above all that clients have seen. Those in between never existed in it.
+    """
+    chosen_at: float | None = None
+    """The Unix time, in seconds, at which ``--force-new-cluster`` last chose the
+    store's data. It is 0 if that never happened, and None in headers that lack the
+    field.
+    """
+
+    @property
+    def jumped_to(self) -> int:
+        return self.skipped[1] if self.skipped else 0
+
+    def has_skipped(self, revision: int) -> bool:
+        return self.skipped is not None and self.skipped[0] < revision < self.skipped[1]
+
+    def with_recoveries(self, recoveries: Recoveries) -> SegmentHeader:
+        """Fill in ``skipped`` and ``chosen_at`` from the store's own record."""
+        restore = recoveries.last_restore
+        skipped = None
+        if restore is not None and restore.skipped:
+            skipped = restore.revision, restore.jumped_to
+        return msgspec.structs.replace(
+            self, skipped=skipped, chosen_at=recoveries.chosen_at
+        )
+
+    @property
+    def is_from_cluster(self) -> bool:
+        """True if the store had several members, each of which adds a store ID."""
+        return len(self.store_ids) > 1 if self.has_peers is None else self.has_peers
+
+
+class SegmentBody(msgspec.Struct, frozen=True):
+    """The entries of a segment, in MessagePack. The first three lists are parallel."""
+
+    terms: list[int]
+    times_us: list[int]
+    requests: list[bytes]
+    """Empty for elections, membership changes and logins, which a restore leaves out."""
+    late: list[int] = []
+    """The offsets of the entries whose time is only an upper bound, because another
+    leader or an earlier process committed them.
+    """
+
+
+NO_ENTRIES = SegmentBody([], [], [])
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The number of a recent segment.
+
+    The search for the last one starts there, and any that are missing up to
+    there have been lost.
+    """
+
+    number: int
+
+
+class BaseHeader(msgspec.Struct, frozen=True):
+    """Describes a base backup. It is written after all the parts."""
+
+    id: str
+    """Empty only in the stand-in for ``Origin.parent`` that ``catalog.py`` makes."""
+    position: LogPosition
+    time_us: int
+    first_segment: int
+    """A replay starts here: no earlier segment has entries after ``position``."""
+    logged_bytes: int
+    """``SegmentHeader.logged_bytes`` of the segment before ``first_segment``."""
+    size_bytes: int
+    parts: int
+    hashes: StateHashes
+    """Computed by the member from its own data, for ``revstore archive verify``."""
+    elapsed_us: int = 0
+
+
+class PartHeader(msgspec.Struct, frozen=True):
+    """The empty header of a base backup's part. Any header can be decoded as one."""
+
+
+def requests(entries: Sequence[Entry]) -> list[bytes]:
+    """Return ``SegmentBody.requests``."""
+    normal = EntryType.NORMAL
+    return without_tokens([e.data if e.type is normal else b"" for e in entries])
+
+
+def without_tokens(data: list[bytes]) -> list[bytes]:
+    """Blank the logins, which have a live token and change nothing that is restored."""
+    tag = AUTHENTICATE_TAG
+    return [b"" if tag in each and _is_login(each) else each for each in data]
+
+
+def _is_login(data: bytes) -> bool:
+    try:
+        return InternalRaftRequest.FromString(data).HasField("authenticate")
+    except DecodeError:
+        return False

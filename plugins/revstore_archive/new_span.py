@@ -1,0 +1,154 @@
+"""Starts and closes spans, the parts of a store's archived history that have no gaps.
+
+A span is a folder of numbered *segments* with log entries, and of *base backups* to
+replay them on. It starts with segment 0, which has no entries, and only records the
+position of the first base. ``takeover.py`` decides when a new span is needed.
+
+A ``Tail`` is a span's last segment. ``Origin`` says where a *timeline*, the series of
+one store's spans, comes from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from revstore.errors import StorageError
+from revstore.interfaces.listener import Feed
+from revstore.interfaces.plugin_tools import get_logger
+from revstore_archive.backlog import Backlog
+from revstore_archive.catalog import Tail
+from revstore_archive.clock_steps import order_times
+from revstore_archive.deployments import deployment_to_record
+from revstore_archive.headers import ClockStep, Origin, SegmentHeader
+from revstore_archive.objects import Archive, numbered
+from revstore_archive.segment_files import single
+from revstore_archive.stopwatch import Stopwatch
+from revstore_archive.writer_state import PendingBase, open_base
+
+LOG = get_logger(__name__)
+
+
+class SpanStarter:
+    """Create it in ``Listener.start``. Its methods raise RevstoreError."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        feed: Feed,
+        backlog: Backlog,
+        stopwatch: Stopwatch,
+        write: Callable[[Tail], bool],
+    ) -> None:
+        """``write`` creates an empty segment, and returns False if it exists."""
+        self._archive = archive
+        self._feed = feed
+        self._backlog = backlog
+        self._stopwatch = stopwatch
+        self._write = write
+        self._startup: PendingBase | None = open_base(feed)
+        """The state before this process took any write. A span that starts from it also
+        covers the writes that arrive while the leader is still reading the bucket.
+        """
+
+    def close_startup_backup(self) -> None:
+        if self._startup is not None:
+            self._startup.stream.close()
+            self._startup = None
+
+    def seal(self, tail: Tail) -> bool:
+        """Close a span with an empty segment; return False if another writer was faster.
+
+        That takes the next number, so a copy of the store can no longer extend the
+        span.
+        """
+        header = tail.header
+        seal = replace(header, first_index=header.end.index + 1, is_sealed=True)
+        return self._write(Tail(tail.span, tail.number + 1, seal))
+
+    def start(
+        self, span: str, origin: Origin, previous: SegmentHeader | None
+    ) -> tuple[Tail, PendingBase] | None:
+        """Write segment 0, and return it with the first base, which the caller uploads.
+
+        ``previous`` is the timeline's last header, or None for a new timeline.
+        Returns None if another writer has started the span.
+        """
+        backup = self._choose_base(previous)
+        tail = Tail(span, 0, self._first_header(backup, origin, previous))
+        is_started = False
+        try:
+            if not self._write(tail):
+                return None
+            self._check_conditional_writes(tail)
+            is_started = True
+            self._startup = None
+        finally:
+            # The startup backup stays open for the next attempt.
+            if not is_started and backup is not self._startup:
+                backup.stream.close()
+        LOG.info("started archiving", url=self._archive.url, span=span)
+        return tail, backup
+
+    def _choose_base(self, previous: SegmentHeader | None) -> PendingBase:
+        """Return the startup backup if it is still of use, or else a new one."""
+        # The backlog must have all entries after the base, and spans must not overlap.
+        archived_index = previous.end.index if previous else 0
+        oldest_index = max(self._backlog.start_index, archived_index)
+        if self._startup and self._startup.stream.position.index < oldest_index:
+            self.close_startup_backup()
+        return self._startup or open_base(self._feed)
+
+    def _first_header(
+        self, backup: PendingBase, origin: Origin, previous: SegmentHeader | None
+    ) -> SegmentHeader:
+        end = backup.stream.position
+        elapsed_us = self._stopwatch.elapsed_us()
+        steps: tuple[ClockStep, ...] = ()
+        if previous is not None:
+            _, steps = order_times(previous, end.index, [backup.time_us], elapsed_us)
+        else:
+            if backup is self._startup and self._feed.is_new:
+                origin = _origin_of_new_store(origin, end.revision)
+            origin = replace(origin, first_revision=end.revision)
+        header = SegmentHeader(
+            first_index=end.index + 1,
+            end=end,
+            time_us=backup.time_us,
+            logged_bytes=0,
+            store_ids=self._feed.store_ids(),
+            last_request=self._backlog.last_request(end.index),
+            origin=replace(origin, revision=origin.revision or end.revision),
+            elapsed_us=elapsed_us,
+            clock_steps=steps,
+            has_peers=self._feed.has_peers(),
+            deployment=deployment_to_record(self._feed, previous),
+        )
+        return header.with_recoveries(self._feed.recoveries())
+
+    def _check_conditional_writes(self, first: Tail) -> None:
+        """Create segment 0 a second time, which the bucket must refuse."""
+        archive = self._archive
+        if archive.write(f"{first.span}/{single(0).path}", first.header):
+            archive.bucket.delete(f"{first.span}/log", [numbered(0)])
+            raise StorageError(
+                f"{archive.url} ignores conditional writes (If-None-Match), "
+                "so two members could overwrite each other; upgrade the server"
+            )
+
+
+def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
+    """Record that a timeline starts just as its store was created or restored.
+
+    A restore can then rebuild that state from the parent, the state that the store was
+    restored to, even before the first base backup is complete.
+    """
+    parent = origin.parent
+    if parent and parent.revision == revision:
+        return replace(origin, parent=replace(parent, is_start=True))
+    # The restore has raised the revision. A reader can repeat that only for the kind of
+    # restore that ``drops_nospace`` marks.
+    if parent and parent.drops_nospace:
+        parent = replace(parent, bumped_to=revision)
+    return replace(origin, revision=revision, parent=parent)

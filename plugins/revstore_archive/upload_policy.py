@@ -1,0 +1,120 @@
+"""Decides what the segment uploader (``segments.py``) does next. There is no I/O here.
+
+A *segment* is a numbered object with committed entries, and a *span* is a series of
+segments without a gap. The *writer* is the leader that has found its span, in a
+*takeover*. The span's *head* is a small object with the number of a recent segment.
+
+A bucket bills each request, so the rules let an idle store upload nothing.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from revstore_archive import catalog
+
+IDLE_INTERVALS = 10
+"""A store counts as idle after this many ``--archive-interval``s without an upload."""
+
+
+class Writer(Enum):
+    """This member's hold on a span."""
+
+    NONE = auto()
+    """It has no span."""
+    ACTIVE = auto()
+    """It knows its span's last segment, and can add the next one."""
+    CONFLICT = auto()
+    """The span does not end where it should. The cause may be another writer, a lost
+    mount, or merely an upload of our own whose response was lost.
+    """
+    OVERTAKEN = auto()
+    """Another member has certainly continued the span."""
+
+
+class Action(Enum):
+    UPLOAD = auto()
+    """Upload whatever is due."""
+    UPLOAD_LAST = auto()
+    """Upload once more, and give up the span."""
+    TAKE_OVER = auto()
+    """Read the archive to find out where to write."""
+    RESET = auto()
+    """Give up the span, and decide again at once."""
+    STAND_BY = auto()
+    """Give up the span, if any, and wait."""
+
+
+_ACTIONS = {
+    # The action of a leader, and that of a follower.
+    Writer.NONE: (Action.TAKE_OVER, Action.STAND_BY),
+    # A deposed leader uploads once more, because its successor may be stopping too.
+    Writer.ACTIVE: (Action.UPLOAD, Action.UPLOAD_LAST),
+    # A leader keeps its span meanwhile: if only a response was lost, it carries on.
+    Writer.CONFLICT: (Action.TAKE_OVER, Action.STAND_BY),
+    # What it knows of the span's base backups is stale, so it must start afresh.
+    Writer.OVERTAKEN: (Action.RESET, Action.RESET),
+}
+
+
+def next_action(writer: Writer, *, is_leader: bool) -> Action:
+    """Return the next action of a member whose data is intact."""
+    as_leader, as_follower = _ACTIONS[writer]
+    return as_leader if is_leader else as_follower
+
+
+def is_segment_due(
+    *,
+    has_requests: bool,
+    is_header_stale: bool,
+    is_full: bool,
+    is_last_chance: bool,
+    has_local_log: bool,
+    intervals: float,
+) -> bool:
+    """Return whether to upload the waiting entries now. The first row that fits holds.
+
+    ==============================================  ======
+    the last chance, without a local log            upload
+    no requests wait, and the header is up to date  wait
+    the last chance, or the segment is full         upload
+    an interval has passed                          upload
+    otherwise                                       wait
+    ==============================================  ======
+
+    Args:
+        has_requests: some waiting entry is a request, rather than the empty entry of an
+            election or a membership change.
+        is_header_stale: the last segment's header no longer describes the cluster.
+        is_full: enough entries wait to fill a segment.
+        is_last_chance: the member is shutting down, or has lost the leadership.
+        has_local_log: the member can read its recent entries again after a restart.
+        intervals: the time since the last upload, in ``--archive-interval``s.
+    """
+    # Even an election's entry would be lost at the restart, and leave a gap.
+    if is_last_chance and not has_local_log:
+        return True
+    # Elections change no data, so their entries can wait for the next request.
+    if not has_requests and not is_header_stale:
+        return False
+    return is_last_chance or is_full or intervals >= 1
+
+
+def is_head_due(
+    *, segments_behind: int, has_uploaded: bool, is_last_chance: bool, intervals: float
+) -> bool:
+    """Return whether to update the head, which trails by ``segments_behind``.
+
+    Readers notice the loss of a segment only up to the head, so it catches up once the
+    uploads pause. While they continue, updating it each time would double the requests.
+
+    ==================================  ======================================
+    a segment has just been uploaded    after ``SEGMENTS_PER_HEAD`` segments
+    the last chance, or an idle store   if it is behind at all
+    otherwise                           after ``SEGMENTS_PER_HEAD`` segments
+    ==================================  ======================================
+    """
+    has_paused = is_last_chance or intervals >= IDLE_INTERVALS
+    if has_paused and not has_uploaded:
+        return segments_behind > 0
+    return segments_behind >= catalog.SEGMENTS_PER_HEAD
