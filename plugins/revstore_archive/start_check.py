@@ -153,6 +153,7 @@ class StartCheck:
         return decide(found) is Verdict.STOP
 
     def _compare(self) -> None:
+        """Read the archive. After an error the state stays, so the check is repeated."""
         state = self._state
         tails = list(catalog.tails(self._archive))
         if state is State.PASSED_EMPTY:
@@ -160,8 +161,6 @@ class StartCheck:
             tails = [t for t in tails if catalog.started_before(t.timeline, started_us)]
         self._tails = own_tails(self._feed, tails)
         has_timeline = bool(self._with_store_ids(self._tails))
-        if has_timeline and state is State.PASSED_EMPTY:
-            self._state = State.PASSED
         is_behind = self._find_ahead(self._tails) is not None
         self._state = next_state(state, has_timeline=has_timeline, is_behind=is_behind)
 

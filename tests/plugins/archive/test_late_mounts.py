@@ -4,8 +4,9 @@ import shutil
 
 import pytest
 
-from revstore.errors import ConfigError, PoisonedError
+from revstore.errors import ConfigError, PoisonedError, StorageError
 from revstore_archive import backlog
+from revstore_archive.log_matching import LogMatcher
 from tests.plugins.archive.support import write
 from tests.support.process import wait_for
 from tests.support.stores.archives import (
@@ -71,12 +72,25 @@ def test_both_timelines_end_up_in_one_archive(is_old_disk, mount, tmp_path):
         assert restored_state(mount.url, tmp_path) == state
 
 
-def test_old_disk_stops_once_the_archive_is_mounted(mount, tmp_path):
-    """An archive that looked empty has proved nothing."""
+@pytest.mark.parametrize("read_errors", [0, 1])
+def test_old_disk_stops_once_the_archive_is_mounted(
+    read_errors, mount, tmp_path, monkeypatch
+):
+    """An archive that looked empty is checked again, even if the first attempt fails."""
     write(tmp_path / "a", mount.url, "first")
     shutil.copytree(tmp_path / "a", tmp_path / "old")
     newest = write(tmp_path / "a", mount.url, "second")
     mount.hide()
+
+    errors = [StorageError("a read has failed")] * read_errors
+    has_diverged = LogMatcher.has_diverged
+
+    def fail_at_first(*arguments):
+        if errors:
+            raise errors.pop()
+        return has_diverged(*arguments)
+
+    monkeypatch.setattr(LogMatcher, "has_diverged", fail_at_first)
 
     def has_stopped():
         try:
