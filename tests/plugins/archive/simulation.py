@@ -11,7 +11,7 @@ from collections import Counter
 from random import Random
 
 from revstore.common import native
-from revstore.errors import RevstoreError, StorageError
+from revstore.errors import RevstoreError, StorageError, Unavailable
 from revstore.interfaces.listener import BackupStream, CommittedBatch, Feed, LogPosition
 from revstore.types import Entry
 from revstore_archive import downloads, options, worker
@@ -131,7 +131,7 @@ class Member(Feed):
         world.actor = self.name
         self.archiver = make_archiver(world.flags)
         self.archiver.start(self)
-        self.catch_up()
+        self.deliver()
 
     def stop(self):
         self.step(is_draining=True)
@@ -144,6 +144,11 @@ class Member(Feed):
         self.applied = max(self.applied - unflushed, self.start.index)
 
     def catch_up(self):
+        if self.is_cut_off and self.applied < len(self.world.entries):
+            raise Unavailable("simulated: no quorum")
+        self.deliver()
+
+    def deliver(self):
         world = self.world
         if (entries := world.entries[self.applied :]) and not self.is_cut_off:
             own_term = world.term if self.leads else 0
@@ -254,7 +259,7 @@ class World:
         self.positions.append(LogPosition(len(self.entries), self.term, revision))
         self.times_us.append(self.now_us)
         for member in self.running():
-            member.catch_up()
+            member.deliver()
 
     def index_at(self, time_us):
         return bisect_right(self.times_us, time_us) - 1

@@ -191,7 +191,7 @@ class FaultyWorld(World):
                     member.is_cut_off = member.leads = False
                 if member.archiver is None:
                     member.spawn()
-                member.catch_up()
+                member.deliver()
         candidates = [member for member in self.running() if not member.is_cut_off]
         if candidates and not (self.leader in candidates and self.leader.leads):
             self.elect(self.random.choice(candidates))
