@@ -1,8 +1,8 @@
 """Switches a store from the legacy rules to etcd's; see ``apply.rules``.
 
-In a new store, the first member to start makes the switch before it serves. In a store
-with data, the switch depends on what the other members run. The last member to start
-then makes it, or the leader if that member is removed instead.
+In a new cluster, the first member to start makes the switch before it serves. A member
+that has run before must first say what it runs. So in an old cluster the last member to
+start makes the switch, or the leader if that member is removed instead.
 """
 
 from __future__ import annotations
@@ -43,8 +43,6 @@ class RulesMonitor:
         replica = self._replica
         if not replica.auth.is_legacy:
             return Announcement.UNCHANGED
-        if is_new(replica.store, replica.auth):
-            return Announcement.ETCD  # There are no permissions to sort.
         others = [m for m in replica.cluster.members() if replica.member_id != m.ID]
         return choose_rules(await asyncio.gather(*map(self._ask, others)))
 
@@ -63,9 +61,12 @@ class RulesMonitor:
         return replica.is_leader and not replica.stopped and not replica.installing
 
     async def _ask(self, member: Member) -> Program:
-        releases = self._releases
+        replica, releases = self._replica, self._releases
         program = Program.UNKNOWN if releases is None else await releases.ask(member.ID)
         if program is not Program.UNKNOWN:
             return program
+        # An external log lists a member as soon as it registers, before it can answer.
+        if replica.has_external_log and is_new(replica.store, replica.auth):
+            return Program.RECENT
         # A member that has never started holds nothing back.
         return program if member.member_attributes.client_urls else Program.RECENT

@@ -41,14 +41,20 @@ def test_empty_member_replays_by_the_legacy_rules_until_the_switch(member, switc
     assert stores_unknown_permission(member, "third")
 
 
-def test_silent_member_delays_the_switch_only_in_a_store_with_data(member):
-    """It may be etcd, which matters once there can be permissions to sort."""
-    silent = Member(ID=2, member_attributes={"client_urls": ["http://127.0.0.1:1"]})
-    cluster = SimpleNamespace(members=lambda: [silent])
+@pytest.mark.parametrize(
+    ("client_urls", "rules"),
+    [([], "ETCD_SORTED"), (["http://127.0.0.1:1"], "UNCHANGED")],
+    ids=["never started", "has run"],
+)
+def test_silent_member_delays_the_switch_only_if_it_has_run(member, client_urls, rules):
+    """So a new cluster switches at once, and an old one waits even if it has no data."""
+    silent = Member(ID=2, member_attributes={"client_urls": client_urls})
     replica = SimpleNamespace(
-        member_id=1, store=member.store, auth=member.auth, cluster=cluster
+        member_id=1,
+        store=member.store,
+        auth=member.auth,
+        cluster=SimpleNamespace(members=lambda: [silent]),
+        has_external_log=False,
     )
-    monitor = RulesMonitor(replica, None)
-    assert asyncio.run(monitor.find_change()) == Announcement.ETCD
-    apply(member, Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name="role"))
-    assert asyncio.run(monitor.find_change()) == Announcement.UNCHANGED
+    chosen = asyncio.run(RulesMonitor(replica, None).find_change())
+    assert Announcement.Rules.Name(chosen) == rules
