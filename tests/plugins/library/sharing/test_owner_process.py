@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 import revstore
-import revstore_library.embedded
+import revstore_library
 from revstore import errors
 from revstore.plugin.manager import PluginManager
 from revstore.recipes import Lock, Queue
@@ -232,9 +232,7 @@ def test_old_owner_ends_with_the_old_clients(tmp_path, monkeypatch):
 def test_owner_ends_with_the_clients_of_its_installation(tmp_path, monkeypatch):
     """A deployment deletes the last one's files, and an owner imports some only later."""
     data, old_files = tmp_path / "data", tmp_path / "old"
-    shutil.copytree(
-        revstore_library.embedded.__path__[0], old_files / "revstore_library.embedded"
-    )
+    shutil.copytree(revstore_library.__path__[0], old_files / "revstore_library")
     with monkeypatch.context() as patch:
         patch.setenv("PYTHONPATH", f"{old_files}")
         patch.chdir(old_files)
