@@ -49,6 +49,12 @@ def start(cluster, *members):
         cluster.await_ready(member)
 
 
+def start_with_data(cluster):
+    """A store that was never written to would switch its rules without asking anyone."""
+    cluster.start()
+    cluster.ctl("put", "old", "1")
+
+
 def assert_refused(cluster, member, old):
     upgrade(cluster, member)
     member.spawn()
@@ -109,7 +115,7 @@ def test_forgotten_member_is_ignored(tmp_path, commit, transport):
     with make_cluster(tmp_path, transport) as cluster:
         *others, last = cluster.members.values()
         use(release(commit, tmp_path / "old"), cluster, *others, last)
-        cluster.start()
+        start_with_data(cluster)
         cluster.kill()
         upgrade(cluster, *others)
         start(cluster, *others)
@@ -134,10 +140,11 @@ def test_removal_of_an_old_member_ends_the_legacy_rules(tmp_path):
     with make_cluster(tmp_path) as cluster:
         *others, last = cluster.members.values()
         use(release(LEGACY_RELEASE, tmp_path / "old"), cluster, *others, last)
-        cluster.start()
+        start_with_data(cluster)
         cluster.kill()
         upgrade(cluster, *others)
         start(cluster, *others)
+        assert not any(SWITCHED in member.log_text for member in others)
         cluster.ctl("member", "remove", last.member_id, on=others)
         for member in others:
             member.wait_for_log(lambda log: SWITCHED in log or None)
@@ -151,7 +158,7 @@ def test_member_that_went_back_is_ignored(tmp_path, transport):
     with make_cluster(tmp_path, transport) as cluster:
         *others, last = cluster.members.values()
         use(old_program, cluster, *others, last)
-        cluster.start()
+        start_with_data(cluster)
         for member in cluster.members.values():
             member.stop()
         shutil.copytree(last.data_dir, tmp_path / "before")
