@@ -4,22 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
-from revstore.interfaces.plugin_tools import install_hint
 from revstore.interfaces.transport import Transport
 from revstore_etcd.declarations import CAPABILITIES
 
 
 def make(options: NoOptions) -> Transport:
-    """Create the transport. Raises: PluginError if aiohttp is not installed."""
-    try:
-        from revstore_etcd.transport import EtcdTransport
-    except ModuleNotFoundError as exc:
-        raise PluginError(
-            "the 'etcd' transport requires aiohttp; install it with: "
-            + install_hint("etcd")
-        ) from exc
+    """Create the transport."""
+    from revstore_etcd.transport import EtcdTransport
+
     return EtcdTransport()
 
 
