@@ -11,11 +11,14 @@ import gevent
 from gevent import getcurrent, idle
 from gevent.event import Event
 
-from revstore.common import native
-from revstore.errors import PluginError
-
-get_hub_if_exists = native.internal("gevent", gevent, "_hub_local.get_hub_if_exists")
-ForeignThread = native.internal("Python", threading, "_DummyThread")
+try:
+    # The public ``get_hub`` would create a hub; see docs/design/internals.md.
+    from gevent._hub_local import get_hub_if_exists
+except ImportError:
+    raise ImportError(
+        "revstore does not support this version of gevent, which has no "
+        "_hub_local.get_hub_if_exists; upgrade revstore, or use an earlier gevent"
+    ) from None
 
 
 class GreenWaiter:
@@ -66,15 +69,3 @@ def destroy_hub() -> None:
     if (hub := get_hub_if_exists()) is not None:
         idle()
         hub.destroy(destroy_loop=True)
-
-
-def check_no_green_threads() -> None:
-    """Raise PluginError if this thread, which never switches, has started a greenlet."""
-    for thread in threading.enumerate():
-        is_here = thread.native_id == threading.get_native_id()
-        if is_here and not isinstance(thread, (native.Thread, ForeignThread)):
-            raise PluginError(
-                f"gevent has made a plugin's thread {thread.name!r} a greenlet, which "
-                "would never run; use the shipped backends and log under gevent, or "
-                "change the plugin to use plugin_tools.native.Thread"
-            )

@@ -18,7 +18,7 @@ from importlib import import_module
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from revstore.errors import UsageError
+from revstore.errors import PluginError, UsageError
 
 if TYPE_CHECKING:
     from revstore.common.greenlets import GreenWaiter
@@ -204,6 +204,19 @@ def check_threads() -> None:
             "eventlet has replaced this program's threads with greenlets, and revstore "
             "needs real ones; use gevent, or eventlet.monkey_patch(thread=False)"
         )
+
+
+def check_no_green_threads() -> None:
+    """Raise PluginError if this thread, which never switches, has started a greenlet."""
+    foreign_thread = internal("Python", threading, "_DummyThread")
+    for thread in threading.enumerate():
+        is_here = thread.native_id == threading.get_native_id()
+        if is_here and not isinstance(thread, (Thread, foreign_thread)):
+            raise PluginError(
+                f"gevent has made a plugin's thread {thread.name!r} a greenlet, which "
+                "would never run; use the shipped backends and log under gevent, or "
+                "change the plugin to use plugin_tools.native.Thread"
+            )
 
 
 def get_within(queue: SimpleQueue[T], timeout_s: float) -> T:

@@ -83,9 +83,7 @@ class MemberStart:
             start_listeners(replica, is_forced=self._is_forced)
             self._force_record.save()
         if native.is_green():
-            from revstore.common.greenlets import check_no_green_threads
-
-            check_no_green_threads()
+            native.check_no_green_threads()
 
     def _convert_backend(self, is_canceled: Callable[[], bool]) -> None:
         if self._settings.convert_backend:
