@@ -32,7 +32,6 @@ from revstore.errors import (
     CorruptionError,
     PoisonedError,
     StorageError,
-    UsageError,
 )
 from revstore.interfaces.backend import (
     Backend,
@@ -66,7 +65,6 @@ from revstore_lmdb.directory import (
     finish_creation,
     sync_path,
     update_format,
-    write_format,
 )
 from revstore_lmdb.environment import (
     MAP_BYTES_MIN,
@@ -516,26 +514,6 @@ class LmdbBackend(Backend):
             return rows_per_batch(txn.stat(self._spaces[keyspace].rows)["leaf_pages"])
 
     # -- maintenance -----------------------------------------------------------------
-
-    def checkpoint(self, path: Path) -> None:
-        """See ``Backend.checkpoint``; the copy is compacted."""
-        self._check_usable()
-        if path.exists():
-            raise UsageError(f"{path} already exists; choose a different path")
-        draft = path.with_name(path.name + ".partial")
-        shutil.rmtree(draft, ignore_errors=True)
-        try:
-            draft.mkdir(parents=True)
-            with self._reading_whole_file():
-                self._env.copy(str(draft), compact=True)
-            write_format(draft, self._options.engine)
-            sync_path(draft / DATA_FILE)
-            sync_path(draft)
-            draft.rename(path)
-            sync_path(path.parent)
-        except (lmdb.Error, OSError) as exc:
-            shutil.rmtree(draft, ignore_errors=True)
-            raise StorageError(f"the checkpoint to {path} failed: {exc}") from exc
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; rewrites the file without its free pages."""

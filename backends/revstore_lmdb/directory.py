@@ -64,13 +64,13 @@ def check_format(directory: Path, engine: str) -> None:
     # Layout 1 did not record whether its creation had finished.
     if stored is not None and stored.layout > 1 and not _is_creating(directory):
         raise damaged(data, "is empty" if data.exists() else "is missing")
-    write_format(directory, engine, CREATING)
+    _write_format(directory, engine, CREATING)
 
 
 def finish_creation(directory: Path, engine: str) -> None:
     """Record that the data file is durable, if it is new. Raises: OSError."""
     if _is_creating(directory):
-        write_format(directory, engine)
+        _write_format(directory, engine)
 
 
 def _is_creating(directory: Path) -> bool:
@@ -99,10 +99,10 @@ def read_format(directory: Path) -> StoredFormat | None:
 def update_format(directory: Path, engine: str) -> None:
     """Record the current layout if necessary. Raises: see ``check_format``."""
     if read_format(directory) != (LAYOUT, engine):
-        write_format(directory, engine)
+        _write_format(directory, engine)
 
 
-def write_format(directory: Path, engine: str, suffix: str = "") -> None:
+def _write_format(directory: Path, engine: str, suffix: str = "") -> None:
     """Write the format file atomically and durably."""
     partial = directory / (FORMAT_FILE + ".partial")
     partial.write_text(

@@ -14,7 +14,6 @@ Invariants:
 
 from __future__ import annotations
 
-import shutil
 import weakref
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -27,7 +26,7 @@ from typing import Any
 
 import rocksdict
 
-from revstore.errors import PoisonedError, StorageError, UsageError
+from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.backend import (
     KEY_BYTES_MAX,
     VALUE_BYTES_MAX,
@@ -434,24 +433,6 @@ class RocksdbBackend(Backend):
             raise storage_error(self.directory, "cannot be configured", exc) from exc
 
     # -- maintenance -----------------------------------------------------------------
-
-    def checkpoint(self, path: Path) -> None:
-        """See ``Backend.checkpoint``; uses hard links where possible."""
-        with self._write_lock:
-            self._check_usable()
-            if path.exists():
-                raise UsageError(f"{path} already exists; choose a different path")
-            try:
-                path.parent.mkdir(parents=True, exist_ok=True)
-                rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
-                flush_drive(path)
-            except OSError as exc:  # The driver raises none, so this is not damage.
-                raise StorageError(f"{path} cannot be created: {exc}") from exc
-            except Exception as exc:
-                shutil.rmtree(path, ignore_errors=True)
-                raise storage_error(
-                    self.directory, f"cannot be copied to {path}", exc
-                ) from exc
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; merges the rows of a few files at a time."""

@@ -11,7 +11,6 @@ from revstore.interfaces.backend import BackendCapabilities, Durability
 CAPABILITIES = BackendCapabilities(
     durability_max=Durability.SYNC,
     persistent=True,
-    checkpoint=True,
     verify=True,
     compact=True,
     reuses_space=True,

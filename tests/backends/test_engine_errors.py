@@ -13,7 +13,6 @@ from revstore_lmdb import backend as backend_module
 from revstore_rocksdb.declarations import RocksdbOptions
 from revstore_rocksdb.engine import is_damage, is_stall, open_database
 from tests.backends.lmdb_support import open_lmdb
-from tests.backends.rocksdb_support import open_rocksdb
 from tests.support.faults.damage import overwrite, page_start
 
 UNEXPLAINED = [
@@ -96,16 +95,4 @@ def test_rocksdb_is_locked_only_if_it_is_open(tmp_path, name):
     (directory / "LOCK").mkdir()
     with pytest.raises(StorageError) as caught:
         open_database(directory, options)
-    assert type(caught.value) is StorageError
-
-
-def test_bad_checkpoint_path_is_not_damage(tmp_path):
-    """Some file systems, such as /proc, refuse a new directory with ENOENT."""
-    error = FileNotFoundError(2, "No such file or directory")
-    with (
-        closing(open_rocksdb(tmp_path)) as backend,
-        mock.patch.object(Path, "mkdir", side_effect=error),
-        pytest.raises(StorageError) as caught,
-    ):
-        backend.checkpoint(tmp_path / "new" / "copy")
     assert type(caught.value) is StorageError

@@ -239,7 +239,7 @@ def test_an_open_view_starts_to_fetch_its_pages(tmp_path, memory):
     assert reads.faults < reads.pages / 5
 
 
-@pytest.mark.parametrize("task", ["compact", "checkpoint", "verify"])
+@pytest.mark.parametrize("task", ["compact", "verify"])
 def test_maintenance_does_not_read_page_by_page(tmp_path, memory, task):
     """Afterwards, readahead is off again."""
     (path := tmp_path / "store").mkdir()
@@ -249,8 +249,6 @@ def test_maintenance_does_not_read_page_by_page(tmp_path, memory, task):
         with disk_reads() as reads:
             if task == "compact":
                 list(backend.compact())
-            elif task == "checkpoint":
-                backend.checkpoint(tmp_path / "copy")
             else:
                 assert backend.verify() == []
         assert reads.faults < reads.pages / 5

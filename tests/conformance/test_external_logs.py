@@ -118,7 +118,8 @@ def open_template(monkeypatch, tmp_path):
     """Return a function that opens the template's log, in the test's directory."""
     monkeypatch.syspath_prepend(REPOSITORY / "examples/revstore-sharedfile/src")
     monkeypatch.chdir(tmp_path)
-    from revstore_sharedfile.plugin import Options, open_log
+    from revstore_sharedfile.declarations import Options
+    from revstore_sharedfile.plugin import open_log
 
     return lambda path: closing(open_log(Options(path)))
 

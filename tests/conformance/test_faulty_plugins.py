@@ -246,12 +246,29 @@ def test_bounded_cache_is_no_leak(tmp_path: Path) -> None:
     assert outcome.verdict is Verdict.PASS, outcome.explanation
 
 
-def test_checkpoint_need_not_create_its_parent(tmp_path: Path) -> None:
-    """The check once failed a backend for not creating the copy's parent directory."""
+@pytest.mark.parametrize(
+    "name",
+    [
+        "checkpoint",
+        "first_call_after_close",
+        *(
+            pytest.param(name, marks=pytest.mark.slow)
+            for name in (
+                "checkpoint_in_any_state",
+                "maintenance_on_a_full_disk",
+                "repeated_calls_leak_nothing",
+                "special_directory_names",
+                "special_keys_and_values",
+            )
+        ),
+    ],
+)
+def test_correct_checkpoint_passes(name: str, tmp_path: Path) -> None:
+    """No shipped backend has checkpoints, so this one runs the checks that take one."""
     module = "tests.conformance.faulty.backends"
-    subject = Subject(kind="backend", module=module, name="PlainCheckpoint")
+    subject = Subject(kind="backend", module=module, name="PlainCheckpoint", quick=True)
     with subject.harness(tmp_path) as harness:
-        outcome = run_check(subject.checks()["checkpoint"], harness)
+        outcome = run_check(subject.checks()[name], harness)
     assert outcome.verdict is Verdict.PASS, outcome.explanation
 
 

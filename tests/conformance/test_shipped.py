@@ -109,15 +109,6 @@ for _name, _options in VARIANTS.items():
     globals()[f"test_{_name}"] = SAMPLED(shipped_test(_variant))
 
 
-@pytest.mark.parametrize("name", ["lmdb", "rocksdb"])
-def test_checkpoint_creates_its_parent(name: str, tmp_path: Path) -> None:
-    """The shipped engines create missing directories, which the contract leaves open."""
-    with find(name).harness(tmp_path) as harness:
-        backend = harness.open(harness.new_directory())
-        backend.checkpoint(tmp_path / "nested" / "copy")
-    assert any((tmp_path / "nested" / "copy").iterdir())
-
-
 @pytest.mark.parametrize("check", collect_checks(clauses, simulated), ids=short_name)
 def test_segment_on_simulated_disk(check: Check, tmp_path: Path) -> None:
     """The "segment" WAL satisfies its contract despite torn writes and failed syncs."""

@@ -18,7 +18,7 @@ import os, signal, socket, subprocess, sys, time
 from pathlib import Path
 from revstore.hookspecs import API_VERSION, BackendPlugin, hookimpl
 from revstore_memory.backend import MemoryBackend
-from revstore_memory.plugin import CAPABILITIES
+from revstore_memory.declarations import CAPABILITIES
 
 def daemon():
     run = Path(sys.argv[2])

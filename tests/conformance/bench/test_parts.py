@@ -140,7 +140,8 @@ def test_three_members_are_measured_on_an_external_log(tmp_path):
 @pytest.mark.usefixtures("_examples")
 def test_store_in_the_users_service_is_deleted(tmp_path):
     """A benchmark must never write to a store that someone uses."""
-    from revstore_sharedfile.plugin import Options, open_log
+    from revstore_sharedfile.declarations import Options
+    from revstore_sharedfile.plugin import open_log
 
     path = f"{tmp_path / 'log.db'}"
     with closing(open_log(Options(path))) as log:

@@ -582,7 +582,11 @@ class PlainCheckpoint(SqliteBackend):
             raise UsageError(f"{path} exists")
         partial = path.with_suffix(".partial")
         partial.mkdir()
-        self._writer.execute("VACUUM INTO ?", (str(partial / self._path.name),))
+        try:
+            self._writer.execute("VACUUM INTO ?", (str(partial / self._path.name),))
+        except sqlite3.Error as error:
+            shutil.rmtree(partial)
+            raise StorageError(f"the checkpoint failed: {error}") from error
         partial.rename(path)
 
 

@@ -18,10 +18,10 @@ from revstore.errors import CorruptionError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Snapshot, WriteBatch
 from revstore_lmdb.backend import LmdbBackend
-from revstore_lmdb.plugin import LmdbOptions
+from revstore_lmdb.declarations import LmdbOptions
 from revstore_memory.backend import MemoryBackend
 from revstore_rocksdb.backend import RocksdbBackend
-from revstore_rocksdb.plugin import RocksdbOptions
+from revstore_rocksdb.declarations import RocksdbOptions
 
 
 class _View(Snapshot):
