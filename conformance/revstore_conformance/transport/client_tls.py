@@ -264,7 +264,7 @@ async def check_t22_tls_resumed_sessions(clients: ClientGroup) -> None:
         plain_url = with_scheme(relay.url, clients.harness.url())
         if not await _responds(clients.connect(plain_url)):
             raise Unsupported(OTHER_PROTOCOL)
-        context.session = context.latest.session
+        context.resume_latest_session()
         os.replace(certificates.revoke(pair, "PEM"), crl_file)
         await wait_for_revocation(partial(_is_served, clients, url, pair))
         what = f"a revoked certificate, in a resumed {version.name} session"

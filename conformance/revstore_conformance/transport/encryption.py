@@ -108,11 +108,18 @@ class ResumingContext(ssl.SSLContext):
     """A client's context that offers ``session`` to the server, if it is set."""
 
     session: ssl.SSLSession | None = None
-    latest: ssl.SSLObject
+    _connections: tuple[ssl.SSLObject, ...] = ()
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        self.latest = super().wrap_bio(*args, **kwargs | {"session": self.session})
-        return self.latest
+        connection = super().wrap_bio(*args, **kwargs | {"session": self.session})
+        self._connections += (connection,)
+        return connection
+
+    def resume_latest_session(self) -> None:
+        """Offer the newest established connection's session from now on."""
+        # A caller may open several connections. One in its handshake has no version.
+        established = [each for each in self._connections if each.version()]
+        self.session = established[-1].session
 
 
 def resuming_context(

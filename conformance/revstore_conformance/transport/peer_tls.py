@@ -279,7 +279,7 @@ async def check_p21_tls_resumed_sessions(cluster: PeerGroup) -> None:
         plain_url = with_scheme(relay.url, cluster.harness.url())
         if not await _is_heard(cluster, listener, plain_url):
             raise Unsupported(OTHER_PROTOCOL)
-        context.session = context.latest.session
+        context.resume_latest_session()
         os.replace(certificates.revoke(pair, "PEM"), crl_file)
         url, tls = listener.peers.addresses()[0], _tls(cluster, pair)
         await wait_for_revocation(partial(_is_heard, cluster, listener, url, tls))
