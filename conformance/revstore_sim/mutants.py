@@ -433,9 +433,8 @@ def deposed_leader_revokes() -> Sequence[Patch]:
 
     def mutant_tick(self: Leases) -> None:
         tick(self)
-        replica = self._replica
-        if replica.lessor.is_primary:
-            for lease in replica.lessor.expired():
+        if self._lessor.is_primary:
+            for lease in self._lessor.expired():
                 request = rpc_pb2.LeaseRevokeRequest(ID=lease)
                 done = partial(self._on_revoked, lease)
                 self._proposer.propose_internal(Tag.LEASE_REVOKE, request, done)
@@ -553,11 +552,11 @@ def followers_renew() -> Sequence[Patch]:
     original = Forwarding.forward
 
     def forward(self: Forwarding, name: str, body: bytes, respond: OnResponse) -> None:
-        if name != "LeaseKeepAlive" or self._replica.is_leader:
+        if name != "LeaseKeepAlive" or self._view.is_leader:
             original(self, name, body, respond)
             return
         lease = rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID
-        remaining = self._replica.lessor.time_to_live(lease)
+        remaining = self._leases._lessor.time_to_live(lease)
         ttl = 0 if remaining is None else remaining[1]
         response = rpc_pb2.LeaseKeepAliveResponse(ID=lease, TTL=ttl)
         respond(response.SerializeToString())

@@ -81,7 +81,7 @@ def open_with_quota(directory, quota_bytes):
 
     def lower_quota(replica):
         # A small quota at the start would make RocksDB merge the tables.
-        replica.settings = replace(replica.settings, quota_bytes=quota_bytes)
+        replica.space._settings = replace(replica.settings, quota_bytes=quota_bytes)
         replica.space.measure()
 
     store.run(lower_quota)

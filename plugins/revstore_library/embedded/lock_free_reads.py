@@ -5,7 +5,7 @@ The store's thread may modify the data during a read. Reads stay consistent beca
 1. Layers are read from newest to oldest, and a row is written to the layer below before
    it leaves the one above, so a read cannot miss it.
 2. While a transaction is being applied, only some of its rows are visible.
-   ``Replica.apply_sequence`` is odd during that time, and the read falls back to the
+   ``ApplyProgress.apply_sequence`` is odd during that time, and the read falls back to the
    store's thread. That does not cover requests that are applied in steps.
 3. Each thread has its own read view. Views are not pooled, so an exception during a
    read needs no cleanup.
@@ -44,6 +44,7 @@ class HeadReader:
         if replica.mode.uses_steps:
             raise InvariantViolation("lock-free reads would see unfinished requests")
         self._replica = replica
+        self._progress = replica.progress
         self._layers = replica.store.layers
         self._views: dict[int, tuple[Snapshot, Snapshot]] = {}
         """Maps thread ID to (the store's read view, the thread's equivalent view)."""
@@ -61,8 +62,8 @@ class HeadReader:
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's live row, None if it does not exist, or ``FALLBACK``."""
-        replica, layers = self._replica, self._layers
-        sequence = replica.apply_sequence
+        progress, layers = self._progress, self._layers
+        sequence = progress.apply_sequence
         row = layers.unflushed(key)
         if row is MISSING:
             views = self._views.get(get_ident())
@@ -72,14 +73,14 @@ class HeadReader:
                 row = views[1].get(CURRENT, key)
             except StorageError:
                 return FALLBACK
-        if sequence & 1 or replica.apply_sequence != sequence:
+        if sequence & 1 or progress.apply_sequence != sequence:
             return FALLBACK
         return row
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None] | None:
         """Return what ``get`` would for each key, or None if it would fall back."""
-        replica, layers = self._replica, self._layers
-        sequence = replica.apply_sequence
+        progress, layers = self._progress, self._layers
+        sequence = progress.apply_sequence
         rows = list(map(layers.unflushed, keys))
         views = self._views.get(get_ident())
         if views is None or views[0] is not layers.snapshot:
@@ -89,7 +90,7 @@ class HeadReader:
             stored = views[1].get_many(CURRENT, flushed)
         except StorageError:
             return None
-        if sequence & 1 or replica.apply_sequence != sequence:
+        if sequence & 1 or progress.apply_sequence != sequence:
             return None
         if len(stored) == len(rows):
             return stored
@@ -106,8 +107,8 @@ class HeadReader:
         if query.revision > 0 or query.order or query.keys_only or span is None:
             return None
         (lo, hi), limit = span, max(query.limit, 0)
-        replica, layers = self._replica, self._layers
-        sequence, newest = replica.apply_sequence, layers.snapshot
+        progress, layers = self._progress, self._layers
+        sequence, newest = progress.apply_sequence, layers.snapshot
         views = self._views.get(get_ident())
         if views is None or views[0] is not newest or sequence & 1:
             return None
@@ -125,7 +126,7 @@ class HeadReader:
                 rows += values
         except StorageError:
             return None
-        if len(rows) > ROWS_MAX or replica.apply_sequence != sequence:
+        if len(rows) > ROWS_MAX or progress.apply_sequence != sequence:
             return None
         # A flush during the read may have moved rows between layers.
         return rows if layers.snapshot is newest else None

@@ -247,7 +247,7 @@ class EmbeddedShell(Inbox):
             self.schedule(preload_services, SHORT_SCRIPT_S)
 
     def _should_exit(self, replica: Replica) -> bool:
-        if replica.stopped:
+        if replica.lifecycle.stopped:
             return True
         if not self.closing:
             return False
@@ -309,7 +309,7 @@ class EmbeddedShell(Inbox):
 
     def _notify_callers(self) -> None:
         member = self._member
-        if member is not None and member.replica.stopped:
+        if member is not None and member.replica.lifecycle.stopped:
             # The replica has failed. ``_close_member`` will replace the error meant for
             # remote clients with one that suits local callers.
             return

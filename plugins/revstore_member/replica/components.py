@@ -124,7 +124,7 @@ class Events:
         self.alarm_applied: Observers[[AlarmRequest]] = Observers()
         """An alarm request was applied, and no later entry yet."""
         self.outvoted_changed: Observers[[]] = Observers()
-        """``ReplicaView.outvoted`` has changed."""
+        """``Replica.outvoted`` has changed."""
         self.write_refused: Observers[[]] = Observers()
         """A write was refused for lack of space, and has raised no alarm."""
         self.call_failed: Observers[[str, Call, ApiError]] = Observers()
@@ -139,4 +139,4 @@ class Events:
         self.revocation_finished: Observers[[Revocation]] = Observers()
         """A revocation that this member has proposed was applied, or has failed."""
         self.failed: Observers[[]] = Observers()
-        """``ReplicaView.failure`` has just been set."""
+        """``Replica.failure`` has just been set."""

@@ -20,12 +20,22 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 from revstore import errors
 from revstore.common import logs
 from revstore.common.alarm_names import alarm_name
-from revstore.errors import ApiError, InvariantViolation, RevstoreError, StorageError
+from revstore.common.steps import Job
+from revstore.errors import (
+    ApiError,
+    CorruptionError,
+    InvariantViolation,
+    OutdatedError,
+    RevstoreError,
+    StorageError,
+)
 from revstore.interfaces.consensus import (
+    Consensus,
     Message,
     MessageType,
     Persist,
@@ -34,6 +44,10 @@ from revstore.interfaces.consensus import (
     Role,
     Snapshot,
 )
+from revstore.interfaces.transport import Stream
+from revstore.interfaces.wal import Wal
+from revstore.proto import rpc_pb2
+from revstore.types import ApplyResult
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 from revstore_member.replica.cluster.corruption import Corruption
 from revstore_member.replica.cluster.forks import Forks
@@ -45,7 +59,7 @@ from revstore_member.replica.cluster.membership import (
 )
 from revstore_member.replica.cluster.recoveries import RecoveryRecord
 from revstore_member.replica.cluster.removal import Removal
-from revstore_member.replica.components import Component
+from revstore_member.replica.components import Component, Components, Events
 from revstore_member.replica.damage.rebuild import (
     VOTE_TYPES,
     Rebuild,
@@ -53,38 +67,69 @@ from revstore_member.replica.damage.rebuild import (
     has_lost_log,
 )
 from revstore_member.replica.damage.scrubber import Scrubber
+from revstore_member.replica.member_state import (
+    ApplyProgress,
+    ConsensusView,
+    Lifecycle,
+    MemberSummary,
+)
+from revstore_member.replica.mode import Mode
 from revstore_member.replica.peers.calls import PeerCalls
-from revstore_member.replica.peers.links import Links
+from revstore_member.replica.peers.links import Connectivity, Links
+from revstore_member.replica.scheduler import Scheduler, Step, Task
 from revstore_member.replica.serving.forwarding import Forwarding
+from revstore_member.replica.serving.headers import Headers
 from revstore_member.replica.serving.leases import Leases
+from revstore_member.replica.serving.long_reads import LongReads
 from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.serving.reads import Reads
 from revstore_member.replica.serving.slow_requests import SlowRequestLogger
 from revstore_member.replica.serving.watch_budget import WatchBudget
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.shared_state import Parts, ReplicaView
-from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.shell_interface import GuardedShell, Shell
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
 from revstore_member.replica.storage.flusher import Flusher
 from revstore_member.replica.storage.listeners import Listeners
 from revstore_member.replica.storage.log_appender import LogAppender
 from revstore_member.replica.storage.quota_and_defrag import Space
+from revstore_member.replica.storage.snapshot_inbox import Inbox
 from revstore_member.replica.storage.snapshots import Snapshots
 from revstore_member.replica.storage.stalls import Stalls
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.dispatch import StateMachine
+from revstore_member.state.apply.entries import decode_log_id
+from revstore_member.state.auth.store import AuthStore
+from revstore_member.state.lease.lessor import Lessor
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import (
     MemberChange,
     OnFinished,
     OnSnapshot,
     ReplicaStatus,
 )
+from revstore_member.state.watch.hub import WatchHub
+from revstore_member.state.watch.stream import WatchStream
 
 LOG = logs.get(__name__)
 
 
-class Replica(ReplicaView):
-    """Wires a member's components together and drives consensus."""
+class Parts(NamedTuple):
+    """Everything ``open_replica`` recovers or creates for a replica."""
+
+    store: Store
+    wal: Wal
+    consensus: Consensus
+    hub: WatchHub
+    lessor: Lessor
+    auth: AuthStore
+    inbox: Inbox
+    mode: Mode
+
+
+class Replica:
+    """Builds a member's parts and drives consensus. No part refers back to it."""
 
     def __init__(
         self,
@@ -96,7 +141,52 @@ class Replica(ReplicaView):
         request_id_seed: int,
         wall_now: Callable[[], float],
     ) -> None:
-        super().__init__(settings, parts, shell, member_id, cluster_id, wall_now)
+        self.settings = settings
+        self.mode = parts.mode
+        self.max_txn_ops = settings.max_txn_ops
+        self.max_request_bytes = settings.max_request_bytes
+        self.quota_bytes = settings.quota_bytes
+        self.multi_member = parts.consensus.capabilities.multi_member
+        self.has_external_log = parts.consensus.capabilities.external_log
+        self.authenticate = parts.auth.authenticate
+        self.store = parts.store
+        self.wal = parts.wal
+        self.consensus = parts.consensus
+        self.backend = parts.store.backend
+        self.hub = parts.hub
+        self.lessor = parts.lessor
+        self.auth = parts.auth
+        self.alarms = Alarms(parts.store)
+        self.cluster = ClusterState(parts.store)
+        self.shell: Shell = GuardedShell(shell, self.fail)
+        self.clock = shell.clock
+        self.scheduler = Scheduler(self.shell)
+        self.long_reads = LongReads(self.scheduler)
+        self.wall_now = wall_now
+        """Returns the Unix time, for new member IDs and for reports."""
+        self.member_id = member_id
+        self.cluster_id = cluster_id
+        metadata = parts.wal.recovery().metadata
+        self.log_id = 0 if self.has_external_log else decode_log_id(metadata)
+        """See ``rebuild``; 0 if the log has no ID."""
+        self.connectivity = Connectivity()
+        self.components = Components()
+        self.events = Events()
+        self.client_watches: dict[WatchStream, Stream] = {}
+        """The open streams of the Watch service."""
+        status = parts.consensus.status()
+        self.lifecycle = Lifecycle()
+        self.view = ConsensusView(status.term, status.commit)
+        self.progress = ApplyProgress(status.applied)
+        self.member_summary = MemberSummary()
+        self.may_be_copy = False
+        """True while this member must not call its peers; see ``hold_links``."""
+        self.outvoted = ""
+        """Describes how the data differs from a majority's; see ``set_outvoted``."""
+        self._headers = Headers(self.cluster_id, self.member_id)
+        self._headers.set_term(status.term)
+        self.watch_header: Callable[[int], bytes] = self._headers.for_watch
+        """Returns a serialized response header. A revision of 0 is omitted."""
         self._unsent: deque[tuple[int, tuple[Message, ...]]] = deque()
         """Messages held back until their batch is durable, by sequence number."""
         self._reported_sequence = 0
@@ -105,12 +195,21 @@ class Replica(ReplicaView):
         self._idle_callbacks: list[Callable[[], None]] = []
         self._message_checks: list[Component] = []
         self._pumping = False
-        self.machine = StateMachine(
-            self.store, self.lessor, self.auth, self.alarms, self.cluster
-        )
         self.log_appender = LogAppender(self.wal, shell, self.mode)
+        self._build_request_queues(request_id_seed)
+        self._build_storage(parts.inbox)
+        self._build_leader_services()
+        self._build_applier()
+        self._build_checks()
+        self.store.backend.damage_found.add(lambda error: shell.wake())
+        self._bind_entry_points()
+        self.update_membership()
+
+    # ----- building the parts, each from those before it
+
+    def _build_request_queues(self, request_id_seed: int) -> None:
         self.calls = PeerCalls(
-            shell.clock,
+            self.clock,
             self.connectivity.send_call,
             request_id_seed,
             send_request=self.connectivity.send_request,
@@ -152,6 +251,8 @@ class Replica(ReplicaView):
             is_changing_leader=self.leadership.is_changing_leader,
             seed=request_id_seed,
         )
+
+    def _build_storage(self, inbox: Inbox) -> None:
         self.snapshots = Snapshots(
             settings=self.settings,
             member_id=self.member_id,
@@ -160,7 +261,7 @@ class Replica(ReplicaView):
             consensus=self.consensus,
             wal=self.wal,
             store=self.store,
-            inbox=parts.inbox,
+            inbox=inbox,
             lifecycle=self.lifecycle,
             view=self.view,
             progress=self.progress,
@@ -171,7 +272,14 @@ class Replica(ReplicaView):
             pump=self.pump,
             reload_state=self._reload_state,
         )
-        self.listeners = Listeners(self, self.snapshots.purgeable)
+        self.listeners = Listeners(
+            clock=self.clock,
+            store=self.store,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            purgeable=self.snapshots.purgeable,
+        )
         self.flusher = Flusher(
             settings=self.settings,
             mode=self.mode,
@@ -186,7 +294,19 @@ class Replica(ReplicaView):
             after_flush=self._on_flushed,
             fail=self.fail,
         )
-        self.space = Space(self, self.proposer, self.flusher)
+        self.space = Space(
+            settings=self.settings,
+            mode=self.mode,
+            member_id=self.member_id,
+            shell=self.shell,
+            store=self.store,
+            alarms=self.alarms,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            proposer=self.proposer,
+            flusher=self.flusher,
+            fail=self.fail,
+        )
         self.compaction = Compaction(
             settings=self.settings,
             clock=self.clock,
@@ -197,17 +317,20 @@ class Replica(ReplicaView):
             proposer=self.proposer,
             flusher=self.flusher,
         )
-        self.leases = Leases(self, self.proposer, self.reads, self.long_reads)
-        self.watches = WatchBudget(
-            settings=self.settings,
-            mode=self.mode,
+
+    def _build_leader_services(self) -> None:
+        self.leases = Leases(
             shell=self.shell,
-            scheduler=self.scheduler,
-            make_chore=self.make_chore,
             store=self.store,
-            hub=self.hub,
+            lessor=self.lessor,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            divergence=lambda: self.outvoted,
+            proposer=self.proposer,
+            reads=self.reads,
+            long_reads=self.long_reads,
         )
-        self.hub.work_added.add(self.watches.start)
         removal = Removal(
             settings=self.settings,
             member_id=self.member_id,
@@ -242,8 +365,54 @@ class Replica(ReplicaView):
             on_changed=self.update_membership,
         )
         self.forwarding = Forwarding(
-            self, self.calls, self.reads, self.leases, self.membership
+            settings=self.settings,
+            shell=self.shell,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            connectivity=self.connectivity,
+            calls=self.calls,
+            reads=self.reads,
+            leases=self.leases,
+            membership=self.membership,
         )
+
+    def _build_applier(self) -> None:
+        self.machine = StateMachine(
+            self.store, self.lessor, self.auth, self.alarms, self.cluster
+        )
+        self.watches = WatchBudget(
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            scheduler=self.scheduler,
+            make_chore=self.make_chore,
+            store=self.store,
+            hub=self.hub,
+        )
+        self.hub.work_added.add(self.watches.start)
+        self.applier = Applier(
+            settings=self.settings,
+            mode=self.mode,
+            shell=self.shell,
+            make_chore=self.make_chore,
+            store=self.store,
+            hub=self.hub,
+            lessor=self.lessor,
+            machine=self.machine,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            progress=self.progress,
+            pending=self.proposer.pending,
+            membership=self.membership,
+            long_reads=self.long_reads,
+            watches=self.watches,
+            flush_priority=self.flusher.priority,
+            fail=self.fail,
+        )
+
+    def _build_checks(self) -> None:
         self.corruption = Corruption(
             settings=self.settings,
             member_id=self.member_id,
@@ -265,8 +434,8 @@ class Replica(ReplicaView):
             self.cluster, self.progress, self.wal.last_index() if is_forced else 0
         )
         self.rebuild = Rebuild(
-            settings=settings,
-            member_id=member_id,
+            settings=self.settings,
+            member_id=self.member_id,
             log_id=self.log_id,
             shell=self.shell,
             store=self.store,
@@ -282,7 +451,7 @@ class Replica(ReplicaView):
             flusher=self.flusher,
         )
         RebuildService(
-            member_id=member_id,
+            member_id=self.member_id,
             cluster=self.cluster,
             alarms=self.alarms,
             consensus=self.consensus,
@@ -302,27 +471,6 @@ class Replica(ReplicaView):
             wal=self.wal,
             lifecycle=self.lifecycle,
             progress=self.progress,
-        )
-        self.store.backend.damage_found.add(lambda error: shell.wake())
-        self.applier = Applier(
-            settings=self.settings,
-            mode=self.mode,
-            shell=self.shell,
-            make_chore=self.make_chore,
-            store=self.store,
-            hub=self.hub,
-            lessor=self.lessor,
-            machine=self.machine,
-            events=self.events,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            pending=self.proposer.pending,
-            membership=self.membership,
-            long_reads=self.long_reads,
-            watches=self.watches,
-            flush_priority=self.flusher.priority,
-            fail=self.fail,
         )
         self.stalls = Stalls(
             settings=self.settings,
@@ -345,13 +493,11 @@ class Replica(ReplicaView):
             store=self.store,
             cluster=self.cluster,
             view=self.view,
-            wall_now=wall_now,
+            wall_now=self.wall_now,
             proposer=self.proposer,
             flusher=self.flusher,
         )
         self.attach(self.recovery_record)
-        self._bind_entry_points()
-        self.update_membership()
 
     def _bind_entry_points(self) -> None:
         """Bind the API layer's entry points directly, to avoid wrapper overhead."""
@@ -364,6 +510,8 @@ class Replica(ReplicaView):
         self.forward_to_leader = self.forwarding.forward
         self.transfer_leader = self.membership.transfer
         self.is_changing_leader = self.leadership.is_changing_leader
+        self.is_reachable = self.connectivity.is_reachable
+        self.stop_error = self.lifecycle.stop_error
         self.schedule = self.shell.schedule
         self.run_in_thread = self.shell.run_in_thread
 
@@ -375,6 +523,24 @@ class Replica(ReplicaView):
         # Each message from a peer passes these, and most components admit them all.
         if getattr(component.admits, "__func__", None) is not Component.admits:
             self._message_checks.append(component)
+
+    def make_chore(self, step: Step, *, is_patient: bool = False) -> Task:
+        """Return a task that works on the store.
+
+        It ends if the member stops or installs a snapshot. An exception stops the member.
+        """
+
+        def run() -> bool | Job[Any] | None:
+            if self.stopped or self.installing:
+                return False
+            try:
+                return step()
+            except Exception as exc:
+                # Otherwise the task would end in silence, with its work undone.
+                self.fail(exc)
+                return False
+
+        return Task(self.scheduler, run, is_patient=is_patient)
 
     def connect(self, links: Links) -> None:
         """Begin to use these links to the other members."""
@@ -402,6 +568,73 @@ class Replica(ReplicaView):
             self.update_membership()
 
     # ----- state
+    # A path that runs for every request reads ``lifecycle``, ``view``, ``progress`` and
+    # ``member_summary`` directly, because a property costs a call.
+
+    @property
+    def stopped(self) -> bool:
+        """True once the member rejects all requests."""
+        return self.lifecycle.stopped
+
+    @property
+    def failure(self) -> Exception | None:
+        """The error that has stopped the member, if any."""
+        return self.lifecycle.failure
+
+    @property
+    def installing(self) -> bool:
+        """True while a snapshot is being installed."""
+        return self.lifecycle.installing
+
+    @property
+    def role(self) -> Role:
+        """This member's role in consensus."""
+        return self.view.role
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this member is the leader."""
+        return self.view.is_leader
+
+    @property
+    def leader(self) -> int:
+        """The leader's member ID, or 0 if unknown."""
+        return self.view.leader
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+        return self.view.term
+
+    @property
+    def commit(self) -> int:
+        """The commit index."""
+        return self.view.commit
+
+    @property
+    def applied(self) -> int:
+        """The applied index."""
+        return self.progress.applied
+
+    @property
+    def member_ids(self) -> list[int]:
+        """The members as of the applied index."""
+        return self.member_summary.member_ids
+
+    @property
+    def is_only_member(self) -> bool:
+        """True if the member list has no other member."""
+        return self.member_summary.is_only_member
+
+    @property
+    def is_learner(self) -> bool:
+        """True if this member does not vote."""
+        return self.member_summary.is_learner
+
+    @property
+    def links(self) -> Links | None:
+        """None unless the member is connected to peers; see ``connect``."""
+        return self.connectivity.links
 
     @property
     def removed(self) -> bool:
@@ -412,6 +645,48 @@ class Replica(ReplicaView):
     def stall(self) -> str:
         """Describes the storage work that makes no progress, if any."""
         return self.stalls.description
+
+    @property
+    def damage(self) -> CorruptionError | OutdatedError | None:
+        """The damage that has stopped this member, if any."""
+        failure = self.failure
+        return failure if isinstance(failure, CorruptionError | OutdatedError) else None
+
+    def is_standalone(self) -> bool:
+        """Return whether this member has no peers, either configured or stored."""
+        settings = self.settings
+        others = set(settings.initial_cluster) - {settings.name}
+        is_joining = settings.initial_cluster_state == "existing"
+        return not others and not is_joining and len(self.cluster.members()) < 2
+
+    @property
+    def cluster_version(self) -> str:
+        """The agreed cluster version, defaulting to this member's version."""
+        return self.cluster.version or CLUSTER_VERSION
+
+    def members(self) -> list[rpc_pb2.Member]:
+        """Return all members, ordered by ID."""
+        return self.cluster.api_members()
+
+    def voter_ids(self) -> set[int]:
+        """Return the IDs of the members that are no learners."""
+        return {member.ID for member in self.members() if not member.isLearner}
+
+    def header(self, revision: int = 0) -> bytes:
+        """Return a serialized response header, by default for the current revision."""
+        return self._headers.with_revision(revision or self.store.revision)
+
+    def responses(self, results: Sequence[ApplyResult]) -> list[bytes]:
+        """Return each result's body, preceded by its header."""
+        return self._headers.responses(results, self.store.revision)
+
+    def header_no_revision(self) -> bytes:
+        """Return a serialized response header without a revision, for cluster calls."""
+        return self._headers.without_revision()
+
+    def request_deadline(self) -> float:
+        """Return the deadline for a request that starts now."""
+        return self.clock.now() + self.settings.request_timeout_s
 
     def status(self) -> ReplicaStatus:
         """Return the state that ``Maintenance.Status`` reports."""
@@ -765,6 +1040,15 @@ class Replica(ReplicaView):
             self.connectivity.links.update_links()
         self.events.members_changed.notify()
 
+    def set_outvoted(self, difference: str) -> None:
+        """Take the member out of service, or with "", back into it.
+
+        It then serves only what a backup needs, sends and accepts no snapshot, and hands
+        over if it leads.
+        """
+        self.outvoted = difference
+        self.events.outvoted_changed.notify()
+
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation (invariant 4)."""
         if self.lifecycle.failure is None:
@@ -773,6 +1057,10 @@ class Replica(ReplicaView):
             bug = None if isinstance(error, RevstoreError | OSError) else error
             LOG.error("stopped after a failure", error=f"{error}", exc_info=bug)
         self.stop()
+
+    def record_damage(self, error: CorruptionError) -> None:
+        """Make damage that closing has found the ``failure``, unless that is damage."""
+        self.lifecycle.failure = self.damage or error
 
     def stop(self) -> None:
         """Reject new requests, and fail pending ones: their outcome is unknown."""

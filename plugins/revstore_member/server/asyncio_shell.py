@@ -419,7 +419,7 @@ class AsyncNode:
         try:
             await self._loop.run_in_executor(None, close_member, member)
         except CorruptionError as exc:
-            replica.failure = replica.damage or exc
+            replica.record_damage(exc)
         finally:
             self._worker.shutdown()
             self._reader.shutdown()

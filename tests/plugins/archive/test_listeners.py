@@ -11,6 +11,7 @@ from revstore.errors import ConfigError, UsageError
 from revstore.interfaces.listener import Listener
 from revstore.plugin.listeners import listener_plugins, make_listeners
 from revstore.types import Entry
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.storage.listeners import Listeners
 from revstore_member.server.config.load import load_config
 from revstore_member.server.config.parser import parse_flags
@@ -82,25 +83,32 @@ def test_batches_end_at_the_applied_entry(seed):
     """Batches are consecutive and omit only the entries that a snapshot replaced."""
     random = Random(seed)
     store = SimpleNamespace(applied_term=1, revision=1)
-    replica = SimpleNamespace(applied=0, store=store, installing=False, failure=None)
-    replica.term, own = 2, set()
-    listeners, recorder, commit = Listeners(replica, int), Recorder(), 0
+    view, progress = ConsensusView(term=2, commit=0), ApplyProgress(0)
+    listeners = Listeners(
+        clock=None,
+        store=store,
+        lifecycle=Lifecycle(),
+        view=view,
+        progress=progress,
+        purgeable=int,
+    )
+    recorder, commit, own = Recorder(), 0, set()
     listeners.attached.append(recorder)
     applied_since_snapshot = []
     for _ in range(60):
         action = random.random()
         if action < 0.4:
             first, commit = commit + 1, commit + random.randint(1, 5)
-            replica.is_leader, since = random.random() < 0.8, random.randint(0, commit)
+            view.is_leader, since = random.random() < 0.8, random.randint(0, commit)
             entries = [Entry(1 + (i >= since), i) for i in range(first, commit + 1)]
-            own.update(e.index for e in entries if e.term == 2 and replica.is_leader)
+            own.update(e.index for e in entries if e.term == 2 and view.is_leader)
             listeners.on_committed(entries)
         elif action < 0.7:
-            first = replica.applied + 1
-            replica.applied = random.randint(replica.applied, commit)
-            applied_since_snapshot += range(first, replica.applied + 1)
+            first = progress.applied + 1
+            progress.applied = random.randint(progress.applied, commit)
+            applied_since_snapshot += range(first, progress.applied + 1)
         elif action < 0.8:
-            replica.applied = commit = commit + random.randint(1, 9)
+            progress.applied = commit = commit + random.randint(1, 9)
             applied_since_snapshot = []
         else:
             listeners.deliver()
@@ -115,4 +123,4 @@ def test_batches_end_at_the_applied_entry(seed):
         delivered += indexes
     assert delivered == sorted(set(delivered))
     assert set(applied_since_snapshot) <= set(delivered)
-    assert recorder.batches[-1].end.index == replica.applied
+    assert recorder.batches[-1].end.index == progress.applied

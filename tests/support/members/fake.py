@@ -144,7 +144,16 @@ class FakeMember(Closing):
         self.long_reads = LongReads(self.scheduler)
         self.replica = cast(Replica, self)
         self.leases = Leases(
-            self.replica, cast(Proposer, self), cast(Reads, self), self.long_reads
+            shell=self,
+            store=self.store,
+            lessor=self.lessor,
+            events=self.events,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            divergence=lambda: self.outvoted,
+            proposer=cast(Proposer, self),
+            reads=cast(Reads, self),
+            long_reads=self.long_reads,
         )
         self.activity = Activity(self.replica)
         self.components.append(self.activity)

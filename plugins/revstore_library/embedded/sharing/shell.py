@@ -206,17 +206,18 @@ class SharedShell(StandbyShell):
             self._has_turn = False
             self._request_turn()
             return
+        lifecycle = replica.lifecycle
         try:
-            if not replica.stopped:
+            if not lifecycle.stopped:
                 self._wait_s = 0.0  # The event loop does the waiting.
                 self._run_once(replica)
                 self._service.check_compaction()
         except BaseException as exc:
             self._fail(exc)
-        if self.closing or replica.stopped:
+        if self.closing or lifecycle.stopped:
             self._is_leaving.set()
             self._is_ready.set()
-        if not replica.stopped:
+        if not lifecycle.stopped:
             self._has_turn = False
             self._plan_next_turn()
 

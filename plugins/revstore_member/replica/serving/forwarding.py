@@ -23,10 +23,13 @@ import msgspec
 from revstore import errors
 from revstore.errors import ApiError
 from revstore_member.replica.cluster.membership import Membership
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls, decode_error
+from revstore_member.replica.peers.links import Connectivity
 from revstore_member.replica.serving.leases import Leases
 from revstore_member.replica.serving.reads import Reads
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.state.requests import MemberChange, OnFinished, OnResponse
 
 MEMBER_CHANGE = "MemberChange"
@@ -87,13 +90,25 @@ class Forwarding:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        settings: MemberSettings,
+        shell: Shell,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        connectivity: Connectivity,
         calls: PeerCalls,
         reads: Reads,
         leases: Leases,
         membership: Membership,
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._shell = shell
+        self._clock = shell.clock
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
+        self._connectivity = connectivity
         self._calls = calls
         self._reads = reads
         self._leases = leases
@@ -108,21 +123,21 @@ class Forwarding:
 
     def forward(self, name: str, body: bytes, on_response: OnResponse) -> None:
         """Send a request to the leader. ``name`` is a lease call or MEMBER_CHANGE."""
-        replica = self._replica
-        if replica.stopped:
-            on_response(replica.stop_error())
-        elif replica.links is None and not replica.is_leader:
+        if self._lifecycle.stopped:
+            on_response(self._lifecycle.stop_error())
+        elif self._connectivity.links is None and not self._view.is_leader:
             on_response(errors.NO_LEADER)
         elif len(self._requests) >= PENDING_REQUESTS_MAX:
             on_response(errors.TOO_MANY_REQUESTS)
         else:
-            request = _Request(name, body, replica.request_deadline(), on_response)
+            deadline = self._clock.now() + self._settings.request_timeout_s
+            request = _Request(name, body, deadline, on_response)
             self._requests[request] = None
             self._attempt(request)
 
     def change_members(self, change: MemberChange, done: OnFinished) -> None:
         """Forward a membership change; ``done`` is called once it is applied here."""
-        deadline = self._replica.request_deadline()
+        deadline = self._clock.now() + self._settings.request_timeout_s
 
         def on_response(response: bytes | ApiError) -> None:
             if isinstance(response, ApiError):
@@ -138,23 +153,23 @@ class Forwarding:
         self.forward(MEMBER_CHANGE, _encode(change), on_response)
 
     def _attempt(self, request: _Request) -> None:
-        replica, leader = self._replica, self._replica.leader
+        leader = self._view.leader
         if not leader:
             return
         request.sent_to = leader
         request.attempt += 1
         done = partial(self._on_response, request, request.attempt)
-        if request.name == MEMBER_CHANGE and replica.is_leader:
+        if request.name == MEMBER_CHANGE and self._view.is_leader:
             self._serve_change(leader, request.body, done)
         elif request.name == MEMBER_CHANGE:
             # There is no retry after a timeout (invariant 2), so use all the time left.
-            remaining_s = request.deadline - replica.clock.now()
+            remaining_s = request.deadline - self._clock.now()
             self._calls.call(leader, MEMBER_CHANGE, request.body, remaining_s, done)
-        elif replica.is_leader:
+        elif self._view.is_leader:
             self._leases.serve_forwarded(request.name, request.body, done)
         else:
             if not self._outbox:
-                replica.shell.schedule(self._flush)
+                self._shell.schedule(self._flush)
             self._outbox.append((request, request.attempt))
 
     def _flush(self) -> None:
@@ -167,9 +182,7 @@ class Forwarding:
                 self._send_batch(attempts[start : start + BATCH_REQUESTS_MAX])
 
     def _send_batch(self, batch: list[_Attempt]) -> None:
-        timeout_s = (
-            ATTEMPT_ELECTION_TIMEOUTS * self._replica.settings.election_timeout_s
-        )
+        timeout_s = ATTEMPT_ELECTION_TIMEOUTS * self._settings.election_timeout_s
         body = _encode([(request.name, request.body) for request, _ in batch])
         done = partial(self._on_batch_response, batch)
         self._calls.call(batch[0][0].sent_to, BATCH, body, timeout_s, done)
@@ -199,14 +212,14 @@ class Forwarding:
         """Fail expired requests and retry unsent ones."""
         for request in list(self._requests):
             if request.deadline <= now:
-                error = errors.TIMEOUT if self._replica.leader else errors.NO_LEADER
+                error = errors.TIMEOUT if self._view.leader else errors.NO_LEADER
                 self._fail(request, error)
             elif not request.sent_to:
                 self._attempt(request)
 
     def on_leader_changed(self) -> None:
         """Send lease requests to the new leader."""
-        leader = self._replica.leader
+        leader = self._view.leader
         for request in list(self._requests):
             if request.sent_to and request.sent_to != leader:
                 if request.name == MEMBER_CHANGE:
@@ -249,8 +262,7 @@ class Forwarding:
                 add(position, errors.bad_request(f"{name} cannot be batched"))
 
     def _serve_change(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        replica = self._replica
-        if not replica.is_leader:
+        if not self._view.is_leader:
             respond(errors.NOT_LEADER)
             return
         try:
@@ -263,8 +275,10 @@ class Forwarding:
             if error is not None:
                 respond(error)
             else:
-                # ``replica.applied`` does not include this change yet.
-                replica.shell.schedule(lambda: respond(encode_index(replica.applied)))
+                # The applied index does not include this change yet.
+                self._shell.schedule(
+                    lambda: respond(encode_index(self._progress.applied))
+                )
 
         self._membership.change(change, done)
 

@@ -15,6 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from revstore import errors
@@ -22,13 +23,16 @@ from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_member.replica.components import Revocation
+from revstore_member.replica.components import Events, Revocation
+from revstore_member.replica.member_state import ConsensusView, Lifecycle
 from revstore_member.replica.serving.long_reads import LongReads
 from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.serving.reads import Reads
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.shell_interface import Shell
+from revstore_member.state.lease.lessor import Lessor
 from revstore_member.state.mvcc.rows.records import messages_field
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import OnFinished, OnResponse, Tag, parse
 
 LOG = logs.get(__name__)
@@ -58,12 +62,25 @@ class Leases:
 
     def __init__(
         self,
-        replica: ReplicaView,
+        *,
+        shell: Shell,
+        store: Store,
+        lessor: Lessor,
+        events: Events,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        divergence: Callable[[], str],
         proposer: Proposer,
         reads: Reads,
         long_reads: LongReads,
     ) -> None:
-        self._replica = replica
+        self._shell = shell
+        self._store = store
+        self._lessor = lessor
+        self._events = events
+        self._lifecycle = lifecycle
+        self._view = view
+        self._divergence = divergence
         self._proposer = proposer
         self._reads = reads
         self._long_reads = long_reads
@@ -77,7 +94,7 @@ class Leases:
 
     def tick(self) -> None:
         """Confirm leadership, then revoke expired leases (invariants 1 and 4)."""
-        lessor = self._replica.lessor
+        lessor = self._lessor
         if not lessor.is_primary or not len(lessor) or self._confirming:
             return
         clock, deadline = lessor.clock, lessor.next_deadline()
@@ -92,7 +109,7 @@ class Leases:
 
         They would otherwise wait for this member's disk, which may have stalled.
         """
-        self._replica.lessor.demote()
+        self._lessor.demote()
         waiting, self._waiting = self._waiting, {}
         for done in waiting:
             done(errors.LEADER_CHANGED)
@@ -105,7 +122,7 @@ class Leases:
                 once(error)
 
         def once(error: ApiError | None) -> None:
-            lessor = self._replica.lessor
+            lessor = self._lessor
             if error is None and lessor.is_primary:
                 lessor.clock.confirm()
             done(error)
@@ -115,12 +132,12 @@ class Leases:
 
     def _revoke_expired(self, error: ApiError | None) -> None:
         self._confirming = False
-        replica, proposer = self._replica, self._proposer
-        if error is not None or not replica.is_leader or replica.stopped:
+        proposer = self._proposer
+        if error is not None or not self._view.is_leader or self._lifecycle.stopped:
             return
-        for lease in replica.lessor.expired():
+        for lease in self._lessor.expired():
             self._revoke(lease)
-        if checkpoints := replica.lessor.checkpoints():
+        if checkpoints := self._lessor.checkpoints():
             checkpoint = rpc_pb2.LeaseCheckpointRequest(checkpoints=checkpoints)
             proposer.propose_as_leader(Tag.LEASE_CHECKPOINT, checkpoint, lambda _: None)
 
@@ -130,27 +147,27 @@ class Leases:
         self._proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
 
     def _on_revoked(self, lease: int, result: ApplyResult | ApiError) -> None:
-        if finished := self._replica.events.revocation_finished:
+        if finished := self._events.revocation_finished:
             finished.notify(Revocation(lease, result))
         if isinstance(result, ApiError) and result != errors.LEASE_NOT_FOUND:
-            self._replica.lessor.revoke_failed(lease)
+            self._lessor.revoke_failed(lease)
             LOG.warn("lease revoke failed", lease=lease, error=result.message)
             self._answer_late_renewals(lease, result)
         else:
             self._answer_late_renewals(lease, self._encode_renewal(lease, 0))
-            self._replica.shell.schedule(self._revoke_next)
+            self._shell.schedule(self._revoke_next)
 
     def _answer_late_renewals(self, lease_id: int, answer: bytes | ApiError) -> None:
         for respond in self._late_renewals.pop(lease_id, ()):
             respond(answer)
 
     def _revoke_next(self) -> None:
-        if not self._replica.stopped:
+        if not self._lifecycle.stopped:
             self.tick()
 
     def renew(self, lease_id: int, respond: OnResponse) -> None:
         """Renew a lease; the response has TTL 0 if the lease does not exist."""
-        lessor = self._replica.lessor
+        lessor = self._lessor
         # The request was in time, however long the confirmation takes. Extending a
         # lease is always safe; only the response is a promise.
         lessor.extend(lease_id)
@@ -179,7 +196,7 @@ class Leases:
 
     def _finish_renewal(self, lease_id: int, respond: OnResponse) -> None:
         """Respond to a renewal, after this member has confirmed its leadership."""
-        lessor = self._replica.lessor
+        lessor = self._lessor
         ttl = lessor.renew(lease_id)
         if ttl or lease_id not in lessor:
             respond(self._encode_renewal(lease_id, ttl))
@@ -191,7 +208,7 @@ class Leases:
 
     def renew_now(self, lease_id: int) -> bytes | None:
         """Renew a lease inline, or return None if a Raft round trip is needed."""
-        lessor = self._replica.lessor
+        lessor = self._lessor
         if (
             lessor.is_primary
             and self._reads.can_serve_now()
@@ -212,13 +229,12 @@ class Leases:
         self, request: rpc_pb2.LeaseTimeToLiveRequest, respond: OnResponse
     ) -> None:
         """Report a lease's remaining TTL (-1 if it does not exist) and its keys."""
-        replica = self._replica
 
         def on_confirmed(error: ApiError | None) -> None:
-            if error is not None or not replica.lessor.is_primary:
+            if error is not None or not self._lessor.is_primary:
                 respond(error or errors.LEADER_CHANGED)
                 return
-            ttls = replica.lessor.time_to_live(request.ID)
+            ttls = self._lessor.time_to_live(request.ID)
             response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
             if ttls is not None:
                 response.TTL, response.grantedTTL = ttls
@@ -230,7 +246,7 @@ class Leases:
             def on_keys_read(outcome: ApiError | None) -> None:
                 respond(b"".join(parts) if outcome is None else outcome)
 
-            steps = replica.store.read_lease_keys(
+            steps = self._store.read_lease_keys(
                 request.ID, lambda keys: parts.append(messages_field(_KEYS_FIELD, keys))
             )
             self._long_reads.run(steps, on_keys_read, lambda: False)
@@ -241,7 +257,7 @@ class Leases:
         """Serve a forwarded request. The peer has already checked permissions."""
         try:
             # An outvoted leader is about to hand over, and the sender retries.
-            if not self._replica.is_leader or self._replica.outvoted:
+            if not self._view.is_leader or self._divergence():
                 raise errors.LEADER_CHANGED.fresh()
             if name == "LeaseKeepAlive":
                 renewal = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)

@@ -47,10 +47,9 @@ from revstore_member.replica.damage.rebuild import (
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.external import cache
 from revstore_member.replica.mode import EMBEDDED, MANUAL, Mode
-from revstore_member.replica.replica import Replica
+from revstore_member.replica.replica import Parts, Replica
 from revstore_member.replica.serving.leases import outage_min_s
 from revstore_member.replica.settings import DEFAULT_PEER_URL, MemberSettings
-from revstore_member.replica.shared_state import Parts
 from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.conf_entries import (
@@ -300,9 +299,7 @@ def open_replica(
             return unix_time + shell.clock.now() - started_at
 
         hub, lessor, auth = _open_state(settings, store, shell, random, wall_now)
-        parts = Parts(
-            backend, store, wal, consensus, hub, lessor, auth, storage.inbox, mode
-        )
+        parts = Parts(store, wal, consensus, hub, lessor, auth, storage.inbox, mode)
         seed = start.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, start.id, cluster_id, seed, wall_now)
         if settings.quota_bytes > 0:

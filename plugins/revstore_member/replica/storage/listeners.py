@@ -11,8 +11,10 @@ from collections.abc import Callable, Sequence
 from revstore.common import logs, native
 from revstore.common.native import Empty, SimpleQueue, get_within
 from revstore.interfaces.listener import CommittedBatch, Listener, LogPosition
+from revstore.interfaces.ports import Clock
 from revstore.types import Entry
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
+from revstore_member.state.mvcc.store import Store
 
 LOG = logs.get(__name__)
 
@@ -22,10 +24,23 @@ DRAIN_POLL_S = 0.005
 class Listeners:
     """A replica's listeners. Without any, every method returns at once."""
 
-    def __init__(self, replica: ReplicaView, purgeable: Callable[[int], int]) -> None:
+    def __init__(
+        self,
+        *,
+        clock: Clock,
+        store: Store,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        progress: ApplyProgress,
+        purgeable: Callable[[int], int],
+    ) -> None:
         """``purgeable`` caps a purge index for the needs of peers."""
+        self._clock = clock
+        self._store = store
+        self._lifecycle = lifecycle
+        self._view = view
+        self._progress = progress
         self._purgeable = purgeable
-        self._replica = replica
         self.attached: list[Listener] = []
         self.requests: SimpleQueue[Callable[[], None]] = SimpleQueue()
         """Functions that other threads want to run on the loop."""
@@ -34,14 +49,14 @@ class Listeners:
         self._entries: list[Entry] = []
         """Consecutive entries that are committed, but not delivered."""
         self._times_us: list[int] = []
-        self._delivered = replica.applied
+        self._delivered = progress.applied
         self._late_index = 0
         """The last entry that this member has not committed itself, as the leader."""
         self._waiting_since: float | None = None
 
     def are_ready(self) -> bool:
         """Return whether the member may serve. The first call starts the timeouts."""
-        now = self._replica.clock.now()
+        now = self._clock.now()
         if self._waiting_since is None:
             self._waiting_since = now
         waited_s = now - self._waiting_since
@@ -56,7 +71,7 @@ class Listeners:
             return
         if self._entries and self._entries[-1].index + 1 != entries[0].index:
             self._entries, self._times_us = [], []  # A snapshot has replaced them.
-        own_term = self._replica.term if self._replica.is_leader else 0
+        own_term = self._view.term if self._view.is_leader else 0
         if entries[0].term != own_term:
             self._late_index = next(
                 e.index for e in entries[::-1] if e.term != own_term
@@ -68,9 +83,13 @@ class Listeners:
         """Pass on the entries that were applied since the last call."""
         if not self.attached:
             return
-        replica, entries, times_us = self._replica, self._entries, self._times_us
-        applied, store = replica.applied, replica.store
-        if applied == self._delivered or replica.installing or replica.failure:
+        entries, times_us = self._entries, self._times_us
+        applied, store = self._progress.applied, self._store
+        if (
+            applied == self._delivered
+            or self._lifecycle.installing
+            or self._lifecycle.failure
+        ):
             return
         self._delivered = applied
         count = max(applied + 1 - entries[0].index, 0) if entries else 0

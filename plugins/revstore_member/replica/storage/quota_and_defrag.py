@@ -15,9 +15,15 @@ from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
+from revstore_member.replica.components import Events
+from revstore_member.replica.member_state import Lifecycle
+from revstore_member.replica.mode import Mode
 from revstore_member.replica.serving.proposals import Proposer
-from revstore_member.replica.shared_state import ReplicaView
+from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.flusher import Flusher
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import CHANGES
 from revstore_member.state.requests import OnFinished, Tag
 
@@ -35,11 +41,32 @@ class Space:
     """Tracks the backend's size."""
 
     def __init__(
-        self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
+        self,
+        *,
+        settings: MemberSettings,
+        mode: Mode,
+        member_id: int,
+        shell: Shell,
+        store: Store,
+        alarms: Alarms,
+        events: Events,
+        lifecycle: Lifecycle,
+        proposer: Proposer,
+        flusher: Flusher,
+        fail: Callable[[Exception], None],
     ) -> None:
-        self._replica = replica
+        self._settings = settings
+        self._mode = mode
+        self._member_id = member_id
+        self._shell = shell
+        self._clock = shell.clock
+        self._store = store
+        self._alarms = alarms
+        self._events = events
+        self._lifecycle = lifecycle
         self._proposer = proposer
         self._flusher = flusher
+        self._fail = fail
         self.flushed_bytes = 0
         self._measured_at = 0.0
         self._reclaimed = 0
@@ -58,10 +85,9 @@ class Space:
 
     def measure(self) -> None:
         """Update the size. Raises: StorageError."""
-        replica = self._replica
-        self._measured_at = replica.clock.now()
-        stats = replica.backend.stats()
-        reuses_space = replica.backend.capabilities.reuses_space
+        self._measured_at = self._clock.now()
+        stats = self._store.backend.stats()
+        reuses_space = self._store.backend.capabilities.reuses_space
         self.flushed_bytes = (
             stats.size_in_use_bytes if reuses_space else stats.size_bytes
         )
@@ -72,11 +98,11 @@ class Space:
 
     def used_bytes(self) -> int:
         """Return the size that counts against the quota."""
-        return self.flushed_bytes + self._replica.store.unflushed_bytes()
+        return self.flushed_bytes + self._store.unflushed_bytes()
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota and the limits."""
-        quota = self._replica.settings.quota_bytes
+        quota = self._settings.quota_bytes
         if quota > 0 and self.used_bytes() + size > quota:
             self._refusal = errors.NO_SPACE
             return False
@@ -92,13 +118,12 @@ class Space:
         As in etcd, a server first raises its NOSPACE alarm, so that a client that gets
         the error can see it.
         """
-        replica = self._replica
-        if not replica.mode.raises_space_alarm:
+        if not self._mode.raises_space_alarm:
             fail(self._refusal.fresh())
-            replica.events.write_refused.notify()
+            self._events.write_refused.notify()
             return
-        raised = replica.alarms.members(rpc_pb2.NOSPACE)
-        if any(alarm.memberID == replica.member_id for alarm in raised):
+        raised = self._alarms.members(rpc_pb2.NOSPACE)
+        if any(alarm.memberID == self._member_id for alarm in raised):
             fail(errors.NO_SPACE.fresh())
             return
         self._waiting_for_alarm.append(fail)
@@ -106,10 +131,10 @@ class Space:
             return
         LOG.warn(
             "database space exceeded; compact, defragment, then clear the alarm",
-            quota_bytes=replica.quota_bytes,
+            quota_bytes=self._settings.quota_bytes,
         )
         request = rpc_pb2.AlarmRequest(
-            action="ACTIVATE", memberID=replica.member_id, alarm="NOSPACE"
+            action="ACTIVATE", memberID=self._member_id, alarm="NOSPACE"
         )
         self._proposer.propose_internal(Tag.ALARM, request, self._on_alarm)
 
@@ -129,7 +154,7 @@ class Space:
                 return
             self.measure()
             if self._should_merge(removed - self._reclaimed):
-                self._replica.shell.schedule(merge)
+                self._shell.schedule(merge)
             else:
                 done(None)
 
@@ -153,10 +178,10 @@ class Space:
 
         That rewrites all data, so the space must be needed, or be a third of it.
         """
-        backend = self._replica.backend
+        backend = self._store.backend
         if not backend.capabilities.defers_deletes:
             return False
-        if 0 < self._replica.settings.quota_bytes < 2 * self.flushed_bytes:
+        if 0 < self._settings.quota_bytes < 2 * self.flushed_bytes:
             return True
         with backend.snapshot() as view:
             return 2 * versions > view.ledger.tally(CHANGES).rows
@@ -177,7 +202,7 @@ class Space:
             return
 
         def compact() -> Steps[None]:
-            yield from self._replica.backend.compact()
+            yield from self._store.backend.compact()
 
         step = partial(advance, compact())
 
@@ -185,21 +210,21 @@ class Space:
             if isinstance(result, Exception):
                 text = f"revstore: {result}"
                 self._finish_defragment(ApiError(errors.Code.UNAVAILABLE, text))
-            elif self._replica.stopped or self._replica.installing:
+            elif self._lifecycle.stopped or self._lifecycle.installing:
                 self._finish_defragment(errors.STOPPED)
             elif not result:
                 try:
                     # The backend keeps its old files as long as a read view uses them.
-                    self._replica.store.renew_snapshot()
+                    self._store.renew_snapshot()
                     self.measure()
                 except StorageError as exc:
-                    self._replica.fail(exc)
-                is_failed = self._replica.stopped
+                    self._fail(exc)
+                is_failed = self._lifecycle.stopped
                 self._finish_defragment(errors.STOPPED if is_failed else None)
             else:
-                self._replica.shell.run_in_thread(step, on_step)
+                self._shell.run_in_thread(step, on_step)
 
-        self._replica.shell.run_in_thread(step, on_step)
+        self._shell.run_in_thread(step, on_step)
 
     def _finish_defragment(self, error: ApiError | None) -> None:
         waiting, self._waiting_for_defrag = self._waiting_for_defrag, []

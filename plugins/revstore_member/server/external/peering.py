@@ -55,7 +55,16 @@ class OpenPeering(Peering):
 
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica)
-        self._roster = Roster(replica)
+        self._roster = Roster(
+            settings=replica.settings,
+            member_id=replica.member_id,
+            shell=replica.shell,
+            consensus=replica.consensus,
+            cluster=replica.cluster,
+            lessor=replica.lessor,
+            lifecycle=replica.lifecycle,
+            view=replica.view,
+        )
         self._met: set[int] = set()
         """The members that have been peers or applicants."""
         self._applicants: dict[int, tuple[Sequence[str], float]] = {}
