@@ -41,13 +41,26 @@ class Component:
     async def before_serving(self) -> None:
         """Take a last step before clients are served. An exception ends the start."""
 
+    def before_tick(self, now: float) -> None:
+        """Like ``tick``, but before consensus and the requests' timeouts advance."""
+
+    def skips_tick(self) -> bool:
+        """Return whether consensus must miss the current tick, which delays a campaign."""
+        return False
+
     def tick(self, now: float) -> None:
         """Called once per heartbeat interval."""
+
+    def on_stopped(self) -> None:
+        """Called once, after the member has stopped and failed its pending requests."""
 
     # ----- peers
 
     def admits(self, message: Message) -> bool:
-        """Return whether consensus may see a message from a peer."""
+        """Return whether consensus may see a message from a peer.
+
+        A later component sees a message first. A StorageError stops the member.
+        """
         return True
 
     def withholds_snapshot(self, member: int) -> bool:

@@ -497,6 +497,10 @@ class Replica:
             proposer=self.proposer,
             flusher=self.flusher,
         )
+        self.attach(self.forks)
+        self.attach(self.stalls)
+        self.attach(self.corruption)
+        self.attach(self.scrubber)
         self.attach(self.recovery_record)
 
     def _bind_entry_points(self) -> None:
@@ -522,7 +526,7 @@ class Replica:
         self.components.append(component)
         # Each message from a peer passes these, and most components admit them all.
         if getattr(component.admits, "__func__", None) is not Component.admits:
-            self._message_checks.append(component)
+            self._message_checks.insert(0, component)
 
     def make_chore(self, step: Step, *, is_patient: bool = False) -> Task:
         """Return a task that works on the store.
@@ -731,23 +735,9 @@ class Replica:
             return
         self.reads.check_clock()  # A message may be a follower's read.
         for message in messages:
-            if not self._is_admitted(message):
-                continue
-            is_snapshot = message.type is MessageType.SNAP
-            if is_snapshot and not self.snapshots.is_expected(message):
-                LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
-                continue
-            if self.rebuild.active and not self.rebuild.admits(message):
-                continue
-            if self.stalls.is_unfit and not self.stalls.admits(message):
-                continue
             try:
-                if not self.forks.admits(message):
-                    continue
-                # A member that has lost its log may have voted in this term before.
-                if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
-                    continue
-                self.consensus.step(message)
+                if self._is_admitted(message):
+                    self.consensus.step(message)
             except ProposalDropped:
                 if not self.proposer.postpone(message):
                     LOG.debug("dropped a forwarded proposal", sender=message.sender)
@@ -757,10 +747,17 @@ class Replica:
         self.shell.request_pump()
 
     def _is_admitted(self, message: Message) -> bool:
-        for component in self._message_checks:  # noqa: SIM110 - all() is slower
+        """Return whether consensus may see a message. Raises: StorageError."""
+        for component in self._message_checks:
             if not component.admits(message):
                 return False
-        return True
+        if message.type is MessageType.SNAP and not self.snapshots.is_expected(message):
+            LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
+            return False
+        if self.rebuild.active and not self.rebuild.admits(message):
+            return False
+        # A member that has lost its log may have voted in this term before.
+        return not (message.type in VOTE_TYPES and has_lost_log(self.cluster, message))
 
     def receive_call(self, sender: int, payload: bytes) -> None:
         """Process a request from another member, or a response to one of ours."""
@@ -1000,10 +997,11 @@ class Replica:
     def _tick(self, now: float) -> None:
         self.reads.before_tick(now)
         self.log_appender.tick()
-        self.stalls.tick(now)
+        for component in self.components:
+            component.before_tick(now)
         self.rebuild.tick()
         if not self.rebuild.active:  # Without ticks, consensus never campaigns.
-            if not self.stalls.skips_tick():
+            if not any(component.skips_tick() for component in self.components):
                 self.consensus.tick()
             self.leadership.tick(now)
         self.proposer.backlog.retry(self.consensus.step)
@@ -1012,7 +1010,6 @@ class Replica:
         self.membership.expire(now)
         self.calls.expire(now)
         self.forwarding.tick(now)
-        self.corruption.tick(now)
         for component in self.components:
             component.tick(now)
         self.space.tick(now)
@@ -1023,7 +1020,6 @@ class Replica:
         if progress_at is not None and progress_at <= now:
             self.hub.tick()
         self.slow_requests.tick(now)
-        self.scrubber.tick(now)
         self.listeners.tick()
 
     def _timeout_error(self, deadline: float) -> ApiError:
@@ -1081,7 +1077,8 @@ class Replica:
         self.membership.fail_all(error)
         self.forwarding.fail_all(error)
         self.calls.fail_all(error)
-        self.scrubber.close()
+        for component in self.components:
+            component.on_stopped()
         self._notify_idle()
 
     def when_idle(self, done: Callable[[], None]) -> None:

@@ -30,6 +30,7 @@ from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.replica.cluster.blame import Blame, blame
+from revstore_member.replica.components import Component
 from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.peers.calls import PeerCalls
 from revstore_member.replica.serving.long_reads import LongReads
@@ -148,7 +149,7 @@ OnCompared = Callable[[ComparisonResult | None], None]
 """Receives None if this member could not hash its own data."""
 
 
-class Corruption:
+class Corruption(Component):
     """Runs corruption checks and serves hash requests from peers."""
 
     def __init__(

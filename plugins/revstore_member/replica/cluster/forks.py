@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from revstore.common import logs
 from revstore.interfaces.consensus import Message
+from revstore_member.replica.components import Component
 from revstore_member.replica.damage.rebuild import REPLICATION_TYPES, matches_published
 from revstore_member.replica.member_state import ApplyProgress
 from revstore_member.state.apply.cluster import ClusterState
@@ -20,7 +21,7 @@ from revstore_member.state.apply.cluster import ClusterState
 LOG = logs.get(__name__)
 
 
-class Forks:
+class Forks(Component):
     """Drops the messages of a fork before consensus sees them."""
 
     def __init__(

@@ -16,6 +16,7 @@ from revstore.common.steps import Job, Steps, off_loop
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
+from revstore_member.replica.components import Component
 from revstore_member.replica.member_state import ApplyProgress, Lifecycle
 from revstore_member.replica.scheduler import MakeChore
 from revstore_member.replica.settings import MemberSettings
@@ -43,7 +44,7 @@ def verify_rows(backend: Backend) -> None:
                 raise part.findings[0].error()
 
 
-class Scrubber:
+class Scrubber(Component):
     """Schedules a member's scrubs. Damage is raised as CorruptionError."""
 
     def __init__(
@@ -109,7 +110,7 @@ class Scrubber:
         )
         return self._job or True
 
-    def close(self) -> None:
+    def on_stopped(self) -> None:
         """Abandon the current pass."""
         steps, self._steps = self._steps, None
         if steps is not None:

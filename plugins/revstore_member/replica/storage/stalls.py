@@ -20,6 +20,7 @@ from enum import StrEnum
 from revstore.common import logs
 from revstore.interfaces.consensus import Consensus, Message, MessageType
 from revstore_member.replica.cluster.leadership import Leadership
+from revstore_member.replica.components import Component
 from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.storage.applier import Applier
@@ -56,7 +57,7 @@ DESCRIPTIONS = {
 }
 
 
-class Stalls:
+class Stalls(Component):
     """Watches a member's storage. It counts ticks, so a paused process is no stall."""
 
     def __init__(
@@ -118,8 +119,8 @@ class Stalls:
         return waited_s >= self._limits_s[part]
 
     def admits(self, message: Message) -> bool:
-        """Return whether consensus may see a message during a stall (rule 2)."""
-        return message.type is not MessageType.TIMEOUT_NOW
+        """Reject a leadership transfer while this member should not lead (rule 2)."""
+        return not self.is_unfit or message.type is not MessageType.TIMEOUT_NOW
 
     def unmuted(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return the SNAP messages, because consensus waits for the outcome of each."""
@@ -130,7 +131,7 @@ class Stalls:
         is_slowed = self.is_unfit and not self._view.is_leader
         return is_slowed and self._ticks % SLOWDOWN != 0
 
-    def tick(self, now: float) -> None:
+    def before_tick(self, now: float) -> None:
         """Look for progress, and act on a stall."""
         self._ticks += 1
         self._observe()

@@ -26,3 +26,14 @@ def test_a_refused_message_is_dropped(shell, kind):
     with mock.patch.object(type(replica.consensus), "step") as step:
         replica.receive([Message(MessageType.HEARTBEAT)])
     assert step.called == (kind is Component)
+
+
+def test_a_later_component_sees_a_message_first(shell):
+    """So a feature can hold a message back before the built-in checks act on it."""
+    replica = shell.serve()
+    earlier = RefusesInAttribute()
+    earlier.admits = mock.Mock()
+    replica.attach(earlier)
+    replica.attach(RefusesInMethod())
+    replica.receive([Message(MessageType.HEARTBEAT)])
+    assert not earlier.admits.called

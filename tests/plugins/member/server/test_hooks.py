@@ -145,6 +145,10 @@ async def test_components_have_the_order_of_their_features(tmp_path):
     await node.close()
     names = [type(component).__name__ for component in node.replica.components]
     assert names == [
+        "Forks",
+        "Stalls",
+        "Corruption",
+        "Scrubber",
         "RecoveryRecord",
         "DigestCheck",
         "IdentityMonitor",
