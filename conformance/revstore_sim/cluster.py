@@ -10,7 +10,7 @@ from typing import TypeVar
 from revstore.errors import StorageError
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_member.replica.cluster import ids
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_sim.checkers import Observations
 from revstore_sim.disk import check_corruption_detection
 from revstore_sim.network import Network

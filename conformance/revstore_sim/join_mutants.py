@@ -10,7 +10,7 @@ from revstore_features.membership.automatic import decision
 from revstore_features.membership.automatic.decision import Propose, Survey, Wait
 from revstore_features.membership.automatic.messages import Report, Roster, Seat
 from revstore_features.membership.automatic.surveyor import Surveyor
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_sim.mutant_registry import Patch, mutant
 
 

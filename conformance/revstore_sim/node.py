@@ -23,6 +23,7 @@ from revstore_features.integrity.agreement.check import DigestCheck
 from revstore_features.integrity.identity.monitor import IdentityMonitor
 from revstore_member.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore_member.api.service import Services, build_table
+from revstore_member.replica.cluster.announcement import announce, is_announced
 from revstore_member.replica.cluster.ids import member_id
 from revstore_member.replica.damage import repair
 from revstore_member.replica.mode import Mode, server_mode
@@ -30,13 +31,9 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.batching import Pump
 from revstore_member.replica.settings import MemberSettings, PluginChoice
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.bootstrap import (
-    JoinInfo,
-    MemberStorage,
-    announce,
-    is_announced,
-    open_replica,
-)
+from revstore_member.replica.startup.bootstrap import open_replica
+from revstore_member.replica.startup.checks import MemberStorage
+from revstore_member.replica.startup.start import JoinInfo, Start
 from revstore_net import deadlines
 from revstore_sim.batches import DirectBatch
 from revstore_sim.checkers import MemberChecker, MessageChecker, Observations
@@ -179,6 +176,11 @@ class Node(Machine):
         self._pump_requested = self.serving = False
         if world.profile.batching:
             self._batching = Pump(self, self._mode)
+        start = Start(
+            random=world.random(f"member {self.number} start {self.starts}"),
+            unix_time=self.unix_time(),
+            joining=joining or self.joining,
+        )
         self.replica = open_replica(
             self.settings,
             SimulatedPlugins(self.disk, self._request_drain),
@@ -186,11 +188,9 @@ class Node(Machine):
             MemberStorage(
                 Path("/backend"), WAL_DIRECTORY, self.process.inbox, self.files
             ),
+            start,
             threaded=False,
             mode=self._mode,
-            random=world.random(f"member {self.number} start {self.starts}"),
-            unix_time=self.unix_time(),
-            joining=joining or self.joining,
         )
         self.disk.is_set_aside = False
         if self.has_old_log:

@@ -16,7 +16,7 @@ from revstore_features.membership.automatic.newcomer import (
 )
 from revstore_features.membership.automatic.resident import Resident
 from revstore_member.replica.cluster import ids
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.state.requests import MemberChangeKind
 from revstore_sim.cluster import SimCluster
 from revstore_sim.coroutines import drive

@@ -26,7 +26,7 @@ from revstore_member.replica.peers.peer_status import (
     decode_peer_status,
 )
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import JoinInfo, RejoinInfo
+from revstore_member.replica.startup.start import JoinInfo, RejoinInfo
 from revstore_member.replica.storage.snapshots import IncomingSnapshot
 from revstore_member.state.mvcc.tables import KEYSPACES
 from revstore_sim.coroutines import Resume, Suspension

@@ -16,7 +16,8 @@ from revstore.proto.rpc_pb2 import AlarmRequest
 from revstore_commands.offline.defragment import defragment
 from revstore_conformance.backend.harness import write_pairs
 from revstore_library.embedded.settings import make_settings
-from revstore_member.replica.startup.bootstrap import close_member, open_member
+from revstore_member.replica.startup.member import close_member, open_member
+from revstore_member.replica.startup.start import Start
 from revstore_member.state.apply.alarms import Alarms
 from revstore_member.state.mvcc.store import Store
 from tests.backends.rocksdb_support import open_rocksdb
@@ -108,8 +109,8 @@ def start(directory, quota_bytes):
     """Start a member as a server does, and stop it."""
     settings = make_settings(directory, backend="rocksdb", quota_bytes=quota_bytes)
     shell = Mock(clock=MonotonicClock())
-    options = {"threaded": False, "random": Random(1), "unix_time": 1.0}
-    close_member(open_member(settings, PluginManager(), shell, **options))
+    start = Start(unix_time=1.0, random=Random(1))
+    close_member(open_member(settings, PluginManager(), shell, start, threaded=False))
 
 
 @pytest.mark.slow

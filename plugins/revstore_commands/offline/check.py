@@ -20,7 +20,7 @@ from revstore_member.replica.damage.rebuild import is_rebuilding, publishes
 from revstore_member.replica.damage.repair import find_restriction
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.external.cache import is_cache
-from revstore_member.replica.startup.bootstrap import MemberStorage, check_log_range
+from revstore_member.replica.startup.checks import MemberStorage, check_log_range
 from revstore_member.replica.startup.conf_entries import draft_store
 from revstore_member.replica.startup.manifest import DAMAGED
 from revstore_member.replica.startup.stopped_member import (

@@ -23,7 +23,8 @@ from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 from revstore_commands.offline.ownership import keeping_owner, warn_if_locked_out
 from revstore_member.replica.damage import repair_files as files
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import PluginFactory, read_applied_index
+from revstore_member.replica.startup.bootstrap import PluginFactory
+from revstore_member.replica.startup.checks import read_applied_index
 from revstore_member.replica.startup.datadir import (
     MEMBER,
     DataDir,

@@ -9,7 +9,8 @@ from revstore.common.file_kinds import wrong_kind
 from revstore.errors import ConfigError
 from revstore_commands.offline.datadir import open_existing
 from revstore_member.replica.damage.repair_files import check_in_place
-from revstore_member.replica.startup.bootstrap import PluginFactory, read_applied_index
+from revstore_member.replica.startup.bootstrap import PluginFactory
+from revstore_member.replica.startup.checks import read_applied_index
 from revstore_member.replica.startup.datadir import manifest_backend
 from revstore_member.replica.startup.stopped_member import (
     NO_OPTIONS,

@@ -27,11 +27,8 @@ from revstore_member.backup.fingerprint import FingerprintLoader
 from revstore_member.backup.load import add_member
 from revstore_member.replica.cluster import ids
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import (
-    BOOTSTRAP_TERM,
-    PluginFactory,
-    initial_members,
-)
+from revstore_member.replica.startup.bootstrap import BOOTSTRAP_TERM, PluginFactory
+from revstore_member.replica.startup.start import initial_members
 from revstore_member.state.apply.cluster import ClusterState, member_context
 from revstore_member.state.apply.recoveries import record_restore
 from revstore_member.state.mvcc.store import Store

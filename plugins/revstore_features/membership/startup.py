@@ -30,7 +30,7 @@ from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.peers.peering import NO_CLUSTER, PeerSettings
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.server import initial_restore
 from revstore_member.server.asyncio_shell import RemovedError
 from revstore_member.server.hookspecs import Opening, Preparation, Setup

@@ -13,9 +13,10 @@ from revstore_member.replica.mode import Mode
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
-from revstore_member.replica.startup.bootstrap import OpenMember, open_member
 from revstore_member.replica.startup.force_record import ForceRecord
 from revstore_member.replica.startup.layout import OUTVOTED
+from revstore_member.replica.startup.member import OpenMember, open_member
+from revstore_member.replica.startup.start import Start
 
 LOCK_POLL_S = 0.05
 """How often to retry when another process has the directory locked."""
@@ -58,16 +59,19 @@ class MemberStart:
         while True:
             try:
                 self._convert_backend(is_canceled)
-                return open_member(
-                    self._settings,
-                    self._plugins,
-                    shell,
-                    threaded=True,
-                    mode=mode,
+                start = Start(
                     random=SystemRandom(),
                     unix_time=native.time(),
                     on_batch=on_batch,
                     is_force_chosen=self._is_forced,
+                )
+                return open_member(
+                    self._settings,
+                    self._plugins,
+                    shell,
+                    start,
+                    threaded=True,
+                    mode=mode,
                 )
             except LockedError:
                 if not may_wait():

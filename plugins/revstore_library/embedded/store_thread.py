@@ -50,7 +50,7 @@ from revstore_library.embedded.upkeep import Upkeep
 from revstore_member.replica.mode import EMBEDDED
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import OpenMember, close_member
+from revstore_member.replica.startup.member import OpenMember, close_member
 
 LOG = logs.get(__name__)
 

@@ -11,7 +11,7 @@ from revstore_library.embedded.disk_guard import DiskGuard
 from revstore_library.embedded.history_warning import HistoryWarning
 from revstore_library.embedded.retention import Retention
 from revstore_library.embedded.stale_alarms import clear_stale_alarms
-from revstore_member.replica.startup.bootstrap import OpenMember
+from revstore_member.replica.startup.member import OpenMember
 from revstore_member.state.requests import Tag
 
 

@@ -12,8 +12,8 @@ from collections.abc import Collection
 
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.proto.membership_pb2 import Member
+from revstore_member.replica.cluster.announcement import announce
 from revstore_member.replica.replica import Replica
-from revstore_member.replica.startup.bootstrap import announce
 from revstore_member.server.old_releases import Program, ReleaseCheck
 from revstore_member.state.apply.rules import is_new
 

@@ -33,6 +33,7 @@ from revstore.errors import (
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
+from revstore_member.replica.cluster.announcement import announce, is_announced
 from revstore_member.replica.damage import repair
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.mode import Mode
@@ -41,16 +42,10 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.batching import Pump
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.bootstrap import (
-    JoinInfo,
-    OpenMember,
-    announce,
-    close_member,
-    is_announced,
-    open_member,
-)
 from revstore_member.replica.startup.datadir import has_data
+from revstore_member.replica.startup.member import OpenMember, close_member, open_member
 from revstore_member.replica.startup.neighbors import check_no_store_nearby
+from revstore_member.replica.startup.start import JoinInfo, Start
 from revstore_member.server.apply_rules import RulesMonitor
 from revstore_member.server.background import start_task
 from revstore_member.server.etcd import peering_class
@@ -158,20 +153,17 @@ class AsyncNode:
             is_forced = self._external.is_forced(settings)
             settings = replace(settings, force_new_cluster=is_forced)
         self._is_chosen = settings.force_new_cluster and is_force_chosen
-        open_directory = partial(
-            open_member,
-            settings,
-            plugins,
-            self,
-            threaded=True,
-            mode=self._mode,
+        start = Start(
             random=self._random,
             unix_time=time.time(),
             joining=joining,
             is_force_chosen=self._is_chosen,
             external=None if self._external is None else self._external.start,
         )
-        self._member = await _open_in_thread(open_directory)
+        opening = partial(
+            open_member, settings, plugins, self, threaded=True, mode=self._mode
+        )
+        self._member = await _open_in_thread(opening, start)
         self.replica = self._member.replica
         self.pump.attach(self.replica)
         # Closing takes a while, and a kill must not lift a restriction on voting.
@@ -468,7 +460,9 @@ class AsyncNode:
                 await asyncio.sleep(LINGER_HEARTBEATS * settings.heartbeat_s)
 
 
-async def _open_in_thread(opening: Callable[..., OpenMember]) -> OpenMember:
+async def _open_in_thread(
+    opening: Callable[[Start], OpenMember], start: Start
+) -> OpenMember:
     """Open a member while the loop goes on answering probes."""
     is_canceled = False
 
@@ -476,7 +470,7 @@ async def _open_in_thread(opening: Callable[..., OpenMember]) -> OpenMember:
         if is_canceled:
             raise ClosedError("the conversion of the store was canceled")
 
-    work = partial(opening, on_batch=on_batch)
+    work = partial(opening, start._replace(on_batch=on_batch))
     opened = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(opened)

@@ -14,7 +14,7 @@ from random import SystemRandom
 from revstore.interfaces.peers import PeerHandler, PeerOptions
 from revstore.plugin.manager import PluginManager
 from revstore_member.replica.peers.peering import NO_CLUSTER, PeerSettings
-from revstore_member.replica.startup.bootstrap import initial_member_id, initial_members
+from revstore_member.replica.startup.start import initial_member_id, initial_members
 from revstore_member.server.config.load import LoadedConfig
 from revstore_member.server.member_settings import member_settings
 from revstore_member.server.server import peer_settings

@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # Slow to import, and ``revstore --help`` loads this module.
     from revstore_member.replica.peers.peering import PeerSettings
     from revstore_member.replica.replica import Replica
     from revstore_member.replica.settings import MemberSettings
-    from revstore_member.replica.startup.bootstrap import JoinInfo
+    from revstore_member.replica.startup.start import JoinInfo
     from revstore_member.server.asyncio_shell import AsyncNode
     from revstore_member.server.config.builder import ConfigBuilder
     from revstore_member.server.config.flags import ServerConfig

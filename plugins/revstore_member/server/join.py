@@ -36,7 +36,7 @@ from revstore_member.replica.peers.peering import (
     PeerSettings,
 )
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import (
+from revstore_member.replica.startup.start import (
     JoinInfo,
     initial_member_id,
     initial_members,

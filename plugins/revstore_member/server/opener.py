@@ -7,7 +7,7 @@ from random import Random, SystemRandom
 
 from revstore.errors import Unavailable
 from revstore_member.replica.mode import Mode, server_mode
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.server import features
 from revstore_member.server.asyncio_shell import AsyncNode, RemovedError
 from revstore_member.server.hookspecs import Opening, Setup

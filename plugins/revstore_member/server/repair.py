@@ -30,7 +30,7 @@ from revstore_member.replica.damage.repair_decision import (
 )
 from revstore_member.replica.damage.repair_files import RepairFiles, read_contacts
 from revstore_member.replica.mode import server_mode
-from revstore_member.replica.startup.bootstrap import RejoinInfo
+from revstore_member.replica.startup.start import RejoinInfo
 from revstore_member.server.asyncio_shell import AsyncNode
 from revstore_member.server.client_sockets import Listener, groups_calls
 from revstore_member.server.hookspecs import Repairing, Setup, Starting

@@ -20,7 +20,7 @@ from revstore_archive.times import format_time, now_us
 from revstore_commands.offline.commands.restore_url import restore_if_empty
 from revstore_library.embedded.settings import make_settings
 from revstore_member.backup.feed import MemberFeed
-from revstore_member.replica.startup.bootstrap import announce
+from revstore_member.replica.cluster.announcement import announce
 from revstore_member.server.initial_restore import Source
 from tests.plugins.archive.support import (
     metrics_of,

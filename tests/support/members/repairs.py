@@ -8,8 +8,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 from revstore.proto import rpc_pb2
+from revstore_member.replica.cluster.announcement import announce
 from revstore_member.replica.damage import repair_files as files
-from revstore_member.replica.startup.bootstrap import RejoinInfo, announce
+from revstore_member.replica.startup.start import RejoinInfo
 from tests.support.members.virtual_cluster import VirtualCluster, VirtualMember
 
 BACKEND = "lmdb"

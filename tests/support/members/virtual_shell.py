@@ -14,11 +14,8 @@ from revstore.proto import rpc_pb2
 from revstore_member.replica.mode import MANUAL
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings, PluginChoice
-from revstore_member.replica.startup.bootstrap import (
-    OpenMember,
-    close_member,
-    open_member,
-)
+from revstore_member.replica.startup.member import OpenMember, close_member, open_member
+from revstore_member.replica.startup.start import Start
 from revstore_member.state.apply.requests import PARSERS
 from revstore_member.state.requests import Tag
 from tests.support.clock import ManualClock
@@ -61,14 +58,13 @@ class VirtualShell:
         member_settings = MemberSettings(
             data_dir=path, backend=PluginChoice(backend), **settings
         )
+        start = Start(random=Random(seed), unix_time=unix_time, joining=joining)
         self.member = open_member(
             member_settings,
             plugins,
             self,
+            start,
             threaded=False,
-            random=Random(seed),
-            unix_time=unix_time,
-            joining=joining,
             mode=mode,
         )
         return self.member.replica

@@ -35,7 +35,7 @@ from revstore_member.replica.peers.peer_status import (
 from revstore_member.replica.peers.peering import PeerSettings
 from revstore_member.replica.settings import MemberSettings, PluginChoice
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.bootstrap import RejoinInfo
+from revstore_member.replica.startup.start import RejoinInfo
 from revstore_member.replica.storage import snapshots
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from revstore_member.replica.storage.snapshots import OutgoingSnapshot

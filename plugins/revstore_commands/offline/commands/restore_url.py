@@ -25,8 +25,8 @@ from revstore_commands.offline.replay import Replayed, replayed
 from revstore_commands.offline.restore import JUMP, Revisions, restore_snapshot
 from revstore_member.replica.damage.repair_files import is_set_aside
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import initial_members
 from revstore_member.replica.startup.manifest import has_data
+from revstore_member.replica.startup.start import initial_members
 from revstore_member.server import initial_restore
 from revstore_member.server.initial_restore import Source
 

@@ -40,7 +40,7 @@ from revstore_features.membership.automatic.messages import (
     Seat,
     roster_urls,
 )
-from revstore_member.replica.startup.bootstrap import JoinInfo, RejoinInfo
+from revstore_member.replica.startup.start import JoinInfo, RejoinInfo
 from revstore_member.state.requests import MemberChange, MemberChangeKind
 
 EMPTY_SURVEYS = 6

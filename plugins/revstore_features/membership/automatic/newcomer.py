@@ -27,7 +27,7 @@ from revstore_member.replica.damage.repair import Contacts, Files
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.bootstrap import JoinInfo
+from revstore_member.replica.startup.start import JoinInfo
 
 LOG = logs.get(__name__)
 

@@ -24,7 +24,7 @@ from revstore_member.replica.damage.repair_files import RepairFiles, check_in_pl
 from revstore_member.replica.damage.scrubber import verify_rows
 from revstore_member.replica.external.cache import is_cache
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import read_applied_index
+from revstore_member.replica.startup.checks import read_applied_index
 from revstore_member.replica.startup.datadir import MEMBER, manifest_backend
 from revstore_member.replica.startup.stopped_member import (
     SourceOptions,

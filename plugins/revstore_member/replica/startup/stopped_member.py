@@ -18,9 +18,9 @@ from revstore.interfaces.wal import Wal
 from revstore.types import SnapshotMeta
 from revstore_member.replica.damage.scrubber import verify_rows
 from revstore_member.replica.external.cache import is_cache
-from revstore_member.replica.startup.bootstrap import (
+from revstore_member.replica.startup.bootstrap import PluginFactory
+from revstore_member.replica.startup.checks import (
     MemberStorage,
-    PluginFactory,
     check_log_range,
     read_applied_index,
 )

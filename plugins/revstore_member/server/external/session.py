@@ -22,8 +22,8 @@ from revstore_member.replica.external.origin import adopt, read_origin
 from revstore_member.replica.peers.peering import Peering, PeerSettings
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import JoinInfo
 from revstore_member.replica.startup.datadir import has_data
+from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.server.background import start_task
 from revstore_member.server.external.peering import OpenPeering
 from revstore_member.server.external.transfers import Transfers, in_thread

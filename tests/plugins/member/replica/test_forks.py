@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from revstore_member.replica.startup.bootstrap import announce
+from revstore_member.replica.cluster.announcement import announce
 
 
 def publish(cluster):

@@ -9,7 +9,7 @@ import pytest
 
 from revstore.errors import ConfigError, OutdatedError
 from revstore.proto import rpc_pb2
-from revstore_member.replica.startup.bootstrap import announce
+from revstore_member.replica.cluster.announcement import announce
 from tests.support.members.virtual_cluster import MakeCluster, VirtualCluster
 
 
