@@ -80,8 +80,8 @@ def _health(replica: Replica, call: HttpCall) -> None:
     alarms = [alarm_name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
         respond(f"ALARM {active[0]}")
-    elif replica.outvoted:
-        respond(f"OUTVOTED: {replica.outvoted}")
+    elif replica.data_mismatch:
+        respond(f"OUTVOTED: {replica.data_mismatch}")
     elif not serializable and not replica.leader:
         respond("RAFT NO LEADER")
     elif not serializable and replica.stall:
@@ -109,21 +109,21 @@ def _is_running(replica: Replica, on_result: OnResult) -> None:
 
 
 def _local_read(replica: Replica, on_result: OnResult) -> None:
-    on_result(errors.STOPPED.message if replica.stopped else replica.outvoted)
+    on_result(errors.STOPPED.message if replica.stopped else replica.data_mismatch)
 
 
 def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
     if replica.stall:
         on_result(f"stalled: {replica.stall}")
-    elif replica.outvoted:
-        on_result(replica.outvoted)
+    elif replica.data_mismatch:
+        on_result(replica.data_mismatch)
     else:
         replica.read(lambda error: on_result("" if error is None else error.message))
 
 
 def _data_corruption(replica: Replica, on_result: OnResult) -> None:
     corrupt = replica.alarms.members(rpc_pb2.CORRUPT)
-    on_result("alarm activated: CORRUPT" if corrupt else replica.outvoted)
+    on_result("alarm activated: CORRUPT" if corrupt else replica.data_mismatch)
 
 
 def _non_learner(replica: Replica, on_result: OnResult) -> None:
@@ -131,7 +131,7 @@ def _non_learner(replica: Replica, on_result: OnResult) -> None:
 
 
 LIVENESS_CHECKS: dict[str, Check] = {"serializable_read": _is_running}
-"""An outvoted member passes, because a restart would only interrupt its backup."""
+"""A data mismatch passes, because a restart would only interrupt the backup."""
 READINESS_CHECKS: dict[str, Check] = {
     "data_corruption": _data_corruption,
     "serializable_read": _local_read,

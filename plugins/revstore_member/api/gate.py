@@ -37,7 +37,7 @@ from revstore_member.state.requests import OnFinished
 STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
-ALLOWED_WHEN_OUTVOTED = (
+ALLOWED_ON_MISMATCH = (
     STATUS,
     SNAPSHOT,
     "/etcdserverpb.Maintenance/Hash",
@@ -241,7 +241,7 @@ def _make_routine_check(replica: Replica) -> Callable[[Mapping[str, str]], bool]
             view.leader != 0
             and not lifecycle.stopped
             and not members.is_learner
-            and not replica.outvoted
+            and not replica.data_mismatch
             and _supports_v3(cluster.version)
             and metadata.get("client-api-version", "").isascii()
             and not (replica.multi_member and _token_is_ahead(replica, metadata))
@@ -271,7 +271,7 @@ def _guard_unary(
             return
         allow_learner = serves_learners or (path == RANGE and _is_serializable(message))
         rejection = _rejection(replica, metadata, allow_learner)
-        rejection = rejection or _outvoted_rejection(
+        rejection = rejection or _mismatch_rejection(
             replica, path, is_read=path == RANGE
         )
         if rejection is not None:
@@ -314,7 +314,7 @@ def _guard_stream(
         if "hasleader" not in metadata and is_routine(metadata):
             return target.stream(stream)
         rejection = _rejection(replica, metadata, serves_learners)
-        rejection = rejection or _outvoted_rejection(replica, path, is_read=True)
+        rejection = rejection or _mismatch_rejection(replica, path, is_read=True)
         if rejection is not None:
             stream.fail(rejection)
             return StreamHandler()
@@ -374,20 +374,22 @@ def _is_serializable(message: bytes) -> bool:
         return False
 
 
-def outvoted_error(replica: Replica) -> ApiError:
-    """Return the error for the reads and streams of an outvoted member."""
-    text = f"revstore: {replica.outvoted}; use another member, and see this one's log"
+def mismatch_error(replica: Replica) -> ApiError:
+    """Return the error for the reads and streams of a member whose data differs."""
+    text = (
+        f"revstore: {replica.data_mismatch}; use another member, and see this one's log"
+    )
     return ApiError(errors.Code.UNAVAILABLE, text)
 
 
-def _outvoted_rejection(
+def _mismatch_rejection(
     replica: Replica, path: str, *, is_read: bool
 ) -> ApiError | None:
-    if not replica.outvoted or path.startswith(ALLOWED_WHEN_OUTVOTED):
+    if not replica.data_mismatch or path.startswith(ALLOWED_ON_MISMATCH):
         return None
     # etcd's clients keep using a member that accepts connections. Only a learner's error
     # makes them repeat a write on another one.
-    return outvoted_error(replica) if is_read else errors.NOT_SUPPORTED_FOR_LEARNER
+    return mismatch_error(replica) if is_read else errors.NOT_SUPPORTED_FOR_LEARNER
 
 
 def _rejection(

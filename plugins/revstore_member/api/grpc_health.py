@@ -1,7 +1,8 @@
 """The grpc.health.v1.Health service.
 
 Only the empty service name, meaning the whole member, is recognized. As in etcd, a
-member reports SERVING until it stops or is outvoted, even if there is no leader.
+member reports SERVING even if there is no leader, until it stops or its data differs
+from the majority's.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ class HealthWatch(StreamHandler):
             self.stream.fail(error)
             return
         if not request.service:
-            self.replica.events.outvoted_changed.add(self._send)
+            self.replica.events.data_mismatch_changed.add(self._send)
         self._send(request.service)
 
     def on_cancel(self) -> None:
-        self.replica.events.outvoted_changed.discard(self._send)
+        self.replica.events.data_mismatch_changed.discard(self._send)
 
     def _send(self, service: str = "") -> None:
         self.stream.send(_status(self.replica, service).SerializeToString())
@@ -64,5 +65,5 @@ class HealthWatch(StreamHandler):
 def _status(replica: Replica, service: str = "") -> _Response:
     if service:
         return _Response(status="SERVICE_UNKNOWN")
-    is_serving = not (replica.stopped or replica.outvoted)
+    is_serving = not (replica.stopped or replica.data_mismatch)
     return _Response(status="SERVING" if is_serving else "NOT_SERVING")

@@ -18,7 +18,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_member.api.gate import outvoted_error
+from revstore_member.api.gate import mismatch_error
 from revstore_member.api.messages import (
     RequestContext,
     check_sent_size,
@@ -202,8 +202,8 @@ class KeepAliveHandler(StreamHandler):
             return
         replica = self._replica
         try:
-            if replica.outvoted:
-                raise outvoted_error(replica)
+            if replica.data_mismatch:
+                raise mismatch_error(replica)
             request = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
             if replica.auth.enabled:
                 info = replica.authenticate(self.stream.metadata())

@@ -5,7 +5,7 @@ Invariants:
 1. A watcher is canceled when an entry or snapshot takes away its user's permission,
    before any later event is sent. Events themselves are never checked.
 2. A rejected or canceled watcher is reported in a response, and the others go on. Only
-   malformed messages, ``LOGIN_REQUIRED`` and an outvoted member close the stream.
+   malformed messages, ``LOGIN_REQUIRED`` and a data mismatch close the stream.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from revstore.common.call_metadata import LAST_PROGRESS
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
-from revstore_member.api.gate import outvoted_error
+from revstore_member.api.gate import mismatch_error
 from revstore_member.api.messages import stream_method
 from revstore_member.api.stream_access import LOGIN_REQUIRED, StreamAccess
 from revstore_member.replica.replica import Replica
@@ -80,7 +80,7 @@ class WatchHandler(StreamHandler):
         self._checked: UserPermissions | None = None
         """While the user has these permissions, no watcher needs another check."""
         replica.auth.observers[self] = self._on_access_changed
-        replica.events.outvoted_changed.add(self._on_outvoted)
+        replica.events.data_mismatch_changed.add(self._on_data_mismatch)
 
     @property
     def watch(self) -> WatchStream:
@@ -159,12 +159,12 @@ class WatchHandler(StreamHandler):
         range_end = b"\0" if spec.end is None else spec.end
         self._replica.auth.check_range(info, spec.key, range_end)
 
-    def _on_outvoted(self) -> None:
-        self._fail(outvoted_error(self._replica))
+    def _on_data_mismatch(self) -> None:
+        self._fail(mismatch_error(self._replica))
 
     def on_cancel(self) -> None:
         self._replica.auth.observers.pop(self, None)
-        self._replica.events.outvoted_changed.discard(self._on_outvoted)
+        self._replica.events.data_mismatch_changed.discard(self._on_data_mismatch)
         self._replica.client_watches.pop(self._watch, None)
         self._watch.close()
 

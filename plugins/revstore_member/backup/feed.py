@@ -138,7 +138,7 @@ class MemberFeed(Feed):
         return self._replica.store.recoveries
 
     def is_outvoted(self) -> bool:
-        return bool(self._replica.outvoted)
+        return bool(self._replica.data_mismatch)
 
     def store_ids(self) -> frozenset[int]:
         return self._ids

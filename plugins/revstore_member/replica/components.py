@@ -136,8 +136,8 @@ class Events:
         """Entries have taken effect, but no result or watch event has shown that yet."""
         self.alarm_applied: Observers[[AlarmRequest]] = Observers()
         """An alarm request was applied, and no later entry yet."""
-        self.outvoted_changed: Observers[[]] = Observers()
-        """``Replica.outvoted`` has changed."""
+        self.data_mismatch_changed: Observers[[]] = Observers()
+        """``Replica.data_mismatch`` has changed."""
         self.write_refused: Observers[[]] = Observers()
         """A write was refused for lack of space, and has raised no alarm."""
         self.call_failed: Observers[[str, Call, ApiError]] = Observers()

@@ -181,8 +181,8 @@ class Replica:
         self.member_summary = MemberSummary()
         self.may_be_copy = False
         """True while this member must not call its peers; see ``hold_links``."""
-        self.outvoted = ""
-        """Describes how the data differs from a majority's; see ``set_outvoted``."""
+        self.data_mismatch = ""
+        """Describes how the data differs from the majority's; "" if it does not."""
         self._headers = Headers(self.cluster_id, self.member_id)
         self._headers.set_term(status.term)
         self.watch_header: Callable[[int], bytes] = self._headers.for_watch
@@ -265,7 +265,7 @@ class Replica:
             lifecycle=self.lifecycle,
             view=self.view,
             progress=self.progress,
-            divergence=lambda: self.outvoted,
+            data_mismatch=lambda: self.data_mismatch,
             links_codec=self.connectivity.snapshot_codec,
             open_reader=self.open_snapshot,
             receive=self.receive,
@@ -326,7 +326,7 @@ class Replica:
             events=self.events,
             lifecycle=self.lifecycle,
             view=self.view,
-            divergence=lambda: self.outvoted,
+            data_mismatch=lambda: self.data_mismatch,
             proposer=self.proposer,
             reads=self.reads,
             long_reads=self.long_reads,
@@ -458,7 +458,7 @@ class Replica:
             lifecycle=self.lifecycle,
             view=self.view,
             connectivity=self.connectivity,
-            divergence=lambda: self.outvoted,
+            data_mismatch=lambda: self.data_mismatch,
             calls=self.calls,
             proposer=self.proposer,
         )
@@ -480,7 +480,7 @@ class Replica:
             lifecycle=self.lifecycle,
             view=self.view,
             progress=self.progress,
-            divergence=lambda: self.outvoted,
+            data_mismatch=lambda: self.data_mismatch,
             log_appender=self.log_appender,
             flusher=self.flusher,
             applier=self.applier,
@@ -696,7 +696,7 @@ class Replica:
         """Return the state that ``Maintenance.Status`` reports."""
         problems = [] if self.leader else [errors.NO_LEADER.message]
         problems += [f"revstore: {self.stall}"] if self.stall else []
-        problems += [f"revstore: {self.outvoted}"] if self.outvoted else []
+        problems += [f"revstore: {self.data_mismatch}"] if self.data_mismatch else []
         problems += [
             f"memberID:{alarm.memberID} alarm:{alarm_name(alarm.alarm)} "
             for alarm in self.alarms.members()
@@ -1036,14 +1036,14 @@ class Replica:
             self.connectivity.links.update_links()
         self.events.members_changed.notify()
 
-    def set_outvoted(self, difference: str) -> None:
+    def set_data_mismatch(self, difference: str) -> None:
         """Take the member out of service, or with "", back into it.
 
         It then serves only what a backup needs, sends and accepts no snapshot, and hands
         over if it leads.
         """
-        self.outvoted = difference
-        self.events.outvoted_changed.notify()
+        self.data_mismatch = difference
+        self.events.data_mismatch_changed.notify()
 
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation (invariant 4)."""

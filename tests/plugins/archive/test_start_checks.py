@@ -214,7 +214,7 @@ def test_outvoted_data_that_is_kept_gets_a_base(tmp_path, url):
     with open_store(tmp_path / "a", url) as store:
         store.put("key", "value")
         wait_archived(url, 2)
-        store.run(lambda replica: setattr(replica, "outvoted", "it differs"))
+        store.run(lambda replica: setattr(replica, "data_mismatch", "it differs"))
     open_store(tmp_path / "a", url, force_new_cluster=True).close()
     state = write(tmp_path / "a", url, "later")
     _, kept = spans(url)

@@ -106,7 +106,7 @@ class FakeMember(Closing):
         self.is_leader = True
         self.leader = MEMBER
         self.is_learner = False
-        self.outvoted = ""
+        self.data_mismatch = ""
         self.events = Events()
         self.leadership = SimpleNamespace(leader_found=Observers())
         self.components = Components()
@@ -150,7 +150,7 @@ class FakeMember(Closing):
             events=self.events,
             lifecycle=self.lifecycle,
             view=self.view,
-            divergence=lambda: self.outvoted,
+            data_mismatch=lambda: self.data_mismatch,
             proposer=cast(Proposer, self),
             reads=cast(Reads, self),
             long_reads=self.long_reads,

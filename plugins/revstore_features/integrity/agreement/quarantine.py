@@ -111,10 +111,10 @@ class Quarantine:
         replica = self._replica
         if not self._aspects:
             LOG.warn("a majority has this member's data, so it serves again")
-            replica.set_outvoted("")
+            replica.set_data_mismatch("")
             return
         names = ", ".join(sorted(self._aspects))
         difference = f"this member's data differs from the majority's ({names})"
         advice = EXTERNAL_LOG_ADVICE if replica.has_external_log else ADVICE
         LOG.error(f"{difference}, so it has stopped serving. {advice}")
-        replica.set_outvoted(difference)
+        replica.set_data_mismatch(difference)

@@ -300,7 +300,7 @@ class RebuildService:
         lifecycle: Lifecycle,
         view: ConsensusView,
         connectivity: Connectivity,
-        divergence: Callable[[], str],
+        data_mismatch: Callable[[], str],
         calls: PeerCalls,
         proposer: Proposer,
     ) -> None:
@@ -311,7 +311,7 @@ class RebuildService:
         self._lifecycle = lifecycle
         self._view = view
         self._connectivity = connectivity
-        self._divergence = divergence
+        self._data_mismatch = data_mismatch
         self._proposer = proposer
         if consensus.capabilities.rebuild:
             calls.serve(FENCE, self._serve)
@@ -324,7 +324,9 @@ class RebuildService:
             respond(errors.MEMBER_NOT_FOUND)
         elif self._lifecycle.installing:
             respond(errors.INSTALLING)
-        elif self._divergence() or make_disarm_request(self._alarms, self._member_id):
+        elif self._data_mismatch() or make_disarm_request(
+            self._alarms, self._member_id
+        ):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
         elif links is None or not self._connectivity.is_reachable(sender):
             respond(NOT_SENT)

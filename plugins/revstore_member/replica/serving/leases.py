@@ -69,7 +69,7 @@ class Leases:
         events: Events,
         lifecycle: Lifecycle,
         view: ConsensusView,
-        divergence: Callable[[], str],
+        data_mismatch: Callable[[], str],
         proposer: Proposer,
         reads: Reads,
         long_reads: LongReads,
@@ -80,7 +80,7 @@ class Leases:
         self._events = events
         self._lifecycle = lifecycle
         self._view = view
-        self._divergence = divergence
+        self._data_mismatch = data_mismatch
         self._proposer = proposer
         self._reads = reads
         self._long_reads = long_reads
@@ -256,8 +256,8 @@ class Leases:
     def serve_forwarded(self, name: str, message: bytes, respond: OnResponse) -> None:
         """Serve a forwarded request. The peer has already checked permissions."""
         try:
-            # An outvoted leader is about to hand over, and the sender retries.
-            if not self._view.is_leader or self._divergence():
+            # A leader whose data differs is about to hand over, and the sender retries.
+            if not self._view.is_leader or self._data_mismatch():
                 raise errors.LEADER_CHANGED.fresh()
             if name == "LeaseKeepAlive":
                 renewal = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)

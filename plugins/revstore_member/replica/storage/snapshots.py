@@ -16,7 +16,8 @@ Invariants:
    Consensus retries at once, so repeated failures are reported after growing pauses.
 5. During a transfer and for a while afterwards, the log retains everything from the
    snapshot's last entry onward so that the receiver can catch up.
-6. An outvoted member neither spreads its data nor loses it (``set_outvoted``).
+6. A member whose data differs from the majority's neither sends nor accepts a snapshot
+   (``Replica.set_data_mismatch``). Its data must not spread, nor be lost unexamined.
 
 An embedded store never transfers a snapshot, so the modules that decode and install
 one are imported where they are used.
@@ -257,7 +258,7 @@ class Snapshots:
         lifecycle: Lifecycle,
         view: ConsensusView,
         progress: ApplyProgress,
-        divergence: Callable[[], str],
+        data_mismatch: Callable[[], str],
         links_codec: Callable[[], SnapshotCodec | None],
         open_reader: Callable[[OnSnapshot], None],
         receive: Callable[[Sequence[Message]], None],
@@ -279,7 +280,7 @@ class Snapshots:
         self._lifecycle = lifecycle
         self._view = view
         self._progress = progress
-        self._divergence = divergence
+        self._data_mismatch = data_mismatch
         self._links_codec = links_codec
         self._open_reader = open_reader
         self._receive = receive
@@ -327,9 +328,9 @@ class Snapshots:
             LOG.info("sending a snapshot", to=f"{message.to:x}", index=index)
             on_ready(outgoing)
 
-        if self._divergence():
+        if self._data_mismatch():
             # Consensus is in the middle of its output, so report the failure later.
-            refuse = partial(self.finish_sending, outgoing, self._divergence())
+            refuse = partial(self.finish_sending, outgoing, self._data_mismatch())
             self._shell.schedule(refuse)
         else:
             self._open_reader(on_reader)
@@ -340,7 +341,7 @@ class Snapshots:
 
     def is_current(self, outgoing: OutgoingSnapshot) -> bool:
         """Return whether the snapshot is still needed."""
-        if outgoing.is_obsolete or self._lifecycle.stopped or self._divergence():
+        if outgoing.is_obsolete or self._lifecycle.stopped or self._data_mismatch():
             return False
         return self._view.term == outgoing.message.term
 
@@ -399,8 +400,10 @@ class Snapshots:
             # Consensus can reply with our last index without seeing the data.
             self._receive((message,))
             raise SnapshotRejected(f"this member already has {status.commit} entries")
-        if self._divergence():
-            raise SnapshotRejected(f"{self._divergence()}, and must not be overwritten")
+        if self._data_mismatch():
+            raise SnapshotRejected(
+                f"{self._data_mismatch()}, and must not be overwritten"
+            )
         if previous is not None:
             previous.is_obsolete = True
         self._offer_count += 1

@@ -9,7 +9,7 @@ disk hangs. See docs/design/stalls.md. The rules work with any consensus plugin:
 3. Leases do not age while the leader is stalled.
 
 The same rules apply to a member whose data differs from the majority's
-(``Replica.set_outvoted``).
+(``Replica.set_data_mismatch``).
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Stalls(Component):
         lifecycle: Lifecycle,
         view: ConsensusView,
         progress: ApplyProgress,
-        divergence: Callable[[], str],
+        data_mismatch: Callable[[], str],
         log_appender: LogAppender,
         flusher: Flusher,
         applier: Applier,
@@ -83,7 +83,7 @@ class Stalls(Component):
         self._lifecycle = lifecycle
         self._view = view
         self._progress = progress
-        self._divergence = divergence
+        self._data_mismatch = data_mismatch
         self._log_appender = log_appender
         self._flusher = flusher
         self._applier = applier
@@ -102,7 +102,7 @@ class Stalls(Component):
         self.count = 0
         """The number of stalls so far."""
         self.is_unfit = False
-        """True while this member should not lead: it is stalled or has diverged."""
+        """True while this member should not lead: it is stalled, or its data differs."""
         self.is_muted = False
         """True while this leader sends nothing, so that the others elect a new one."""
         self._attempts = 0
@@ -136,7 +136,7 @@ class Stalls(Component):
         self._ticks += 1
         self._observe()
         self._set_part(next(filter(self.is_stalled, self._waits), None))
-        self.is_unfit = self.part is not None or bool(self._divergence())
+        self.is_unfit = self.part is not None or bool(self._data_mismatch())
         if not self.is_unfit or not self._view.is_leader:
             self.is_muted, self._attempts, self._retry_at = False, 0, now
             return
@@ -177,7 +177,7 @@ class Stalls(Component):
         """Transfer leadership, or else go silent so that the others elect (rule 1)."""
         if not (successors := self._able_successors()):
             return
-        reason = self._divergence() or "storage has stalled"
+        reason = self._data_mismatch() or "storage has stalled"
         if not self._consensus.capabilities.transfer_leader:
             LOG.warn(f"giving up leadership because {reason}")
             self.is_muted = True

@@ -146,7 +146,7 @@ class Transfers:
         if head is None or head.cluster_id != replica.cluster_id:
             return
         # A snapshot must not spread data that differs from the other members'.
-        is_in_doubt = replica.outvoted or replica.alarms.members(rpc_pb2.CORRUPT)
+        is_in_doubt = replica.data_mismatch or replica.alarms.members(rpc_pb2.CORRUPT)
         if not head.needs_snapshot or is_in_doubt:
             return
         with closing(await self._view()) as reader:

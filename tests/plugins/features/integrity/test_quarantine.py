@@ -51,7 +51,7 @@ def test_every_difference_but_a_password_counts(tmp_path, kind, odd):
         trial.run(15)
         assert outvoted(trial) == ("" if kind == "password" else odd)
         (leader,) = trial.leaders()
-        assert not leader.replica.outvoted
+        assert not leader.replica.data_mismatch
         leader.write(b"later")
 
 
@@ -86,7 +86,7 @@ def test_every_method_is_refused_or_listed(tmp_path):
         trial.run(12)
         member = trial["c"]
         retried = (
-            gate.outvoted_error(member.replica),
+            gate.mismatch_error(member.replica),
             errors.NOT_SUPPORTED_FOR_LEARNER,
         )
         for path, method in member.table.items():
@@ -95,7 +95,7 @@ def test_every_method_is_refused_or_listed(tmp_path):
             else:
                 error = open_stream(member.table, path, {}).error
             is_refused = isinstance(error, ApiError) and error in retried
-            assert is_refused != path.startswith(gate.ALLOWED_WHEN_OUTVOTED), path
+            assert is_refused != path.startswith(gate.ALLOWED_ON_MISMATCH), path
 
         health = trial.wait(member.raw_call(HEALTH, b""))
         response = health_pb2.HealthCheckResponse.FromString(health)
@@ -115,8 +115,8 @@ def test_open_streams_end(tmp_path, odd):
         trial.plant("value", odd)
         trial.run(12)
         renewals.push(r.LeaseKeepAliveRequest(ID=1).SerializeToString())
-        assert watch.error == renewals.error == gate.outvoted_error(member.replica)
-        assert not member.replica.events.outvoted_changed
+        assert watch.error == renewals.error == gate.mismatch_error(member.replica)
+        assert not member.replica.events.data_mismatch_changed
 
 
 def test_outvoted_member_still_makes_a_quorum(tmp_path):
