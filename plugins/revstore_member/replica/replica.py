@@ -20,12 +20,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
 
 from revstore import errors
 from revstore.common import logs
 from revstore.common.alarm_names import alarm_name
-from revstore.common.steps import Job
 from revstore.errors import (
     ApiError,
     CorruptionError,
@@ -35,7 +33,6 @@ from revstore.errors import (
     StorageError,
 )
 from revstore.interfaces.consensus import (
-    Consensus,
     Message,
     MessageType,
     Persist,
@@ -45,91 +42,34 @@ from revstore.interfaces.consensus import (
     Snapshot,
 )
 from revstore.interfaces.transport import Stream
-from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
-from revstore_member.replica.cluster.corruption import Corruption
-from revstore_member.replica.cluster.forks import Forks
-from revstore_member.replica.cluster.leadership import Leadership
-from revstore_member.replica.cluster.link_ages import LinkAges
+from revstore_member.replica.assembly import Assembly, Parts
 from revstore_member.replica.cluster.membership import (
     MEMBERSHIP_IS_AUTOMATIC,
-    Membership,
 )
-from revstore_member.replica.cluster.recoveries import RecoveryRecord
-from revstore_member.replica.cluster.removal import Removal
-from revstore_member.replica.components import Component, Components, Events
 from revstore_member.replica.damage.rebuild import (
     VOTE_TYPES,
-    Rebuild,
-    RebuildService,
     has_lost_log,
 )
-from revstore_member.replica.damage.scrubber import Scrubber
-from revstore_member.replica.member_state import (
-    ApplyProgress,
-    ConsensusView,
-    Lifecycle,
-    MemberSummary,
-)
-from revstore_member.replica.mode import Mode
-from revstore_member.replica.peers.calls import PeerCalls
-from revstore_member.replica.peers.links import Connectivity, Links
-from revstore_member.replica.scheduler import Scheduler, Step, Task
-from revstore_member.replica.serving.forwarding import Forwarding
+from revstore_member.replica.peers.links import Links
 from revstore_member.replica.serving.headers import Headers
-from revstore_member.replica.serving.leases import Leases
-from revstore_member.replica.serving.long_reads import LongReads
-from revstore_member.replica.serving.proposals import Proposer
-from revstore_member.replica.serving.reads import Reads
-from revstore_member.replica.serving.slow_requests import SlowRequestLogger
-from revstore_member.replica.serving.watch_budget import WatchBudget
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.shell_interface import GuardedShell, Shell
-from revstore_member.replica.storage.applier import Applier
-from revstore_member.replica.storage.compaction import Compaction
-from revstore_member.replica.storage.flusher import Flusher
-from revstore_member.replica.storage.listeners import Listeners
-from revstore_member.replica.storage.log_appender import LogAppender
-from revstore_member.replica.storage.quota_and_defrag import Space
-from revstore_member.replica.storage.snapshot_inbox import Inbox
-from revstore_member.replica.storage.snapshots import Snapshots
-from revstore_member.replica.storage.stalls import Stalls
-from revstore_member.state.apply.alarms import Alarms
-from revstore_member.state.apply.cluster import ClusterState
-from revstore_member.state.apply.dispatch import StateMachine
-from revstore_member.state.apply.entries import decode_log_id
-from revstore_member.state.auth.store import AuthStore
-from revstore_member.state.lease.lessor import Lessor
-from revstore_member.state.mvcc.store import Store
+from revstore_member.replica.shell_interface import Shell
 from revstore_member.state.requests import (
     MemberChange,
     OnFinished,
     OnSnapshot,
     ReplicaStatus,
 )
-from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.stream import WatchStream
 
 LOG = logs.get(__name__)
 
 
-class Parts(NamedTuple):
-    """Everything ``open_replica`` recovers or creates for a replica."""
-
-    store: Store
-    wal: Wal
-    consensus: Consensus
-    hub: WatchHub
-    lessor: Lessor
-    auth: AuthStore
-    inbox: Inbox
-    mode: Mode
-
-
-class Replica:
-    """Builds a member's parts and drives consensus. No part refers back to it."""
+class Replica(Assembly):
+    """Drives consensus and a member's parts, which ``Assembly`` has built."""
 
     def __init__(
         self,
@@ -141,50 +81,18 @@ class Replica:
         request_id_seed: int,
         wall_now: Callable[[], float],
     ) -> None:
-        self.settings = settings
-        self.mode = parts.mode
+        super().__init__(
+            settings, parts, shell, member_id, cluster_id, request_id_seed, wall_now
+        )
         self.max_txn_ops = settings.max_txn_ops
         self.max_request_bytes = settings.max_request_bytes
         self.quota_bytes = settings.quota_bytes
-        self.multi_member = parts.consensus.capabilities.multi_member
-        self.has_external_log = parts.consensus.capabilities.external_log
-        self.authenticate = parts.auth.authenticate
-        self.store = parts.store
-        self.wal = parts.wal
-        self.consensus = parts.consensus
-        self.backend = parts.store.backend
-        self.hub = parts.hub
-        self.lessor = parts.lessor
-        self.auth = parts.auth
-        self.alarms = Alarms(parts.store)
-        self.cluster = ClusterState(parts.store)
-        self.shell: Shell = GuardedShell(shell, self.fail)
-        self.clock = shell.clock
-        self.scheduler = Scheduler(self.shell)
-        self.long_reads = LongReads(self.scheduler)
-        self.wall_now = wall_now
-        """Returns the Unix time, for new member IDs and for reports."""
-        self.member_id = member_id
-        self.cluster_id = cluster_id
-        metadata = parts.wal.recovery().metadata
-        self.log_id = 0 if self.has_external_log else decode_log_id(metadata)
-        """See ``rebuild``; 0 if the log has no ID."""
-        self.connectivity = Connectivity()
-        self.components = Components()
-        self.events = Events()
         self.client_watches: dict[WatchStream, Stream] = {}
         """The open streams of the Watch service."""
-        status = parts.consensus.status()
-        self.lifecycle = Lifecycle()
-        self.view = ConsensusView(status.term, status.commit)
-        self.progress = ApplyProgress(status.applied)
-        self.member_summary = MemberSummary()
         self.may_be_copy = False
         """True while this member must not call its peers; see ``hold_links``."""
-        self.data_mismatch = ""
-        """Describes how the data differs from the majority's; "" if it does not."""
         self._headers = Headers(self.cluster_id, self.member_id)
-        self._headers.set_term(status.term)
+        self._headers.set_term(self.view.term)
         self.watch_header: Callable[[int], bytes] = self._headers.for_watch
         """Returns a serialized response header. A revision of 0 is omitted."""
         self._unsent: deque[tuple[int, tuple[Message, ...]]] = deque()
@@ -193,318 +101,13 @@ class Replica:
         self._deferred: list[Persist] = []
         """Batches to append once the in-progress snapshot install finishes."""
         self._idle_callbacks: list[Callable[[], None]] = []
-        self._message_checks: list[Component] = []
         self._pumping = False
-        self.log_appender = LogAppender(self.wal, shell, self.mode)
-        self._build_request_queues(request_id_seed)
-        self._build_storage(parts.inbox)
-        self._build_leader_services()
-        self._build_applier()
-        self._build_checks()
-        self.store.backend.damage_found.add(lambda error: shell.wake())
         self._bind_entry_points()
         self.update_membership()
 
-    # ----- building the parts, each from those before it
-
-    def _build_request_queues(self, request_id_seed: int) -> None:
-        self.calls = PeerCalls(
-            self.clock,
-            self.connectivity.send_call,
-            request_id_seed,
-            send_request=self.connectivity.send_request,
-            admits=self.connectivity.may_call,
-            on_storage_error=self.fail,
-        )
-        self.leadership = Leadership(
-            settings=self.settings,
-            member_id=self.member_id,
-            shell=self.shell,
-            consensus=self.consensus,
-            view=self.view,
-            connectivity=self.connectivity,
-            events=self.events,
-        )
-        self.reads = Reads(
-            settings=self.settings,
-            member_id=self.member_id,
-            shell=self.shell,
-            consensus=self.consensus,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            members=self.member_summary,
-            is_changing_leader=self.leadership.is_changing_leader,
-            seed=request_id_seed,
-        )
-        self.proposer = Proposer(
-            settings=self.settings,
-            mode=self.mode,
-            shell=self.shell,
-            consensus=self.consensus,
-            auth=self.auth,
-            log_appender=self.log_appender,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            members=self.member_summary,
-            is_changing_leader=self.leadership.is_changing_leader,
-            seed=request_id_seed,
-        )
-
-    def _build_storage(self, inbox: Inbox) -> None:
-        self.snapshots = Snapshots(
-            settings=self.settings,
-            member_id=self.member_id,
-            cluster_id=self.cluster_id,
-            shell=self.shell,
-            consensus=self.consensus,
-            wal=self.wal,
-            store=self.store,
-            inbox=inbox,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            data_mismatch=lambda: self.data_mismatch,
-            links_codec=self.connectivity.snapshot_codec,
-            open_reader=self.open_snapshot,
-            receive=self.receive,
-            pump=self.pump,
-            reload_state=self._reload_state,
-        )
-        self.listeners = Listeners(
-            clock=self.clock,
-            store=self.store,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            purgeable=self.snapshots.purgeable,
-        )
-        self.flusher = Flusher(
-            settings=self.settings,
-            mode=self.mode,
-            shell=self.shell,
-            scheduler=self.scheduler,
-            store=self.store,
-            wal=self.wal,
-            cluster=self.cluster,
-            log_appender=self.log_appender,
-            lifecycle=self.lifecycle,
-            purgeable=self.listeners.purgeable,
-            after_flush=self._on_flushed,
-            fail=self.fail,
-        )
-        self.space = Space(
-            settings=self.settings,
-            mode=self.mode,
-            member_id=self.member_id,
-            shell=self.shell,
-            store=self.store,
-            alarms=self.alarms,
-            events=self.events,
-            lifecycle=self.lifecycle,
-            proposer=self.proposer,
-            flusher=self.flusher,
-            fail=self.fail,
-        )
-        self.compaction = Compaction(
-            settings=self.settings,
-            clock=self.clock,
-            wall_now=self.wall_now,
-            make_chore=self.make_chore,
-            store=self.store,
-            view=self.view,
-            proposer=self.proposer,
-            flusher=self.flusher,
-        )
-
-    def _build_leader_services(self) -> None:
-        self.leases = Leases(
-            shell=self.shell,
-            store=self.store,
-            lessor=self.lessor,
-            events=self.events,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            data_mismatch=lambda: self.data_mismatch,
-            proposer=self.proposer,
-            reads=self.reads,
-            long_reads=self.long_reads,
-        )
-        removal = Removal(
-            settings=self.settings,
-            member_id=self.member_id,
-            clock=self.clock,
-            store=self.store,
-            cluster=self.cluster,
-            consensus=self.consensus,
-            events=self.events,
-            lifecycle=self.lifecycle,
-            stop=self.stop,
-        )
-        link_ages = LinkAges(
-            settings=self.settings,
-            member_id=self.member_id,
-            clock=self.clock,
-            members=self.member_summary,
-            connectivity=self.connectivity,
-        )
-        self.membership = Membership(
-            settings=self.settings,
-            member_id=self.member_id,
-            shell=self.shell,
-            wall_now=self.wall_now,
-            cluster=self.cluster,
-            consensus=self.consensus,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            connectivity=self.connectivity,
-            removal=removal,
-            link_ages=link_ages,
-            sync_soon=self.flusher.sync_soon,
-            on_changed=self.update_membership,
-        )
-        self.forwarding = Forwarding(
-            settings=self.settings,
-            shell=self.shell,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            connectivity=self.connectivity,
-            calls=self.calls,
-            reads=self.reads,
-            leases=self.leases,
-            membership=self.membership,
-        )
-
-    def _build_applier(self) -> None:
-        self.machine = StateMachine(
-            self.store, self.lessor, self.auth, self.alarms, self.cluster
-        )
-        self.watches = WatchBudget(
-            settings=self.settings,
-            mode=self.mode,
-            shell=self.shell,
-            scheduler=self.scheduler,
-            make_chore=self.make_chore,
-            store=self.store,
-            hub=self.hub,
-        )
-        self.hub.work_added.add(self.watches.start)
-        self.applier = Applier(
-            settings=self.settings,
-            mode=self.mode,
-            shell=self.shell,
-            make_chore=self.make_chore,
-            store=self.store,
-            hub=self.hub,
-            lessor=self.lessor,
-            machine=self.machine,
-            events=self.events,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            pending=self.proposer.pending,
-            membership=self.membership,
-            long_reads=self.long_reads,
-            watches=self.watches,
-            flush_priority=self.flusher.priority,
-            fail=self.fail,
-        )
-
-    def _build_checks(self) -> None:
-        self.corruption = Corruption(
-            settings=self.settings,
-            member_id=self.member_id,
-            shell=self.shell,
-            store=self.store,
-            cluster=self.cluster,
-            alarms=self.alarms,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            calls=self.calls,
-            proposer=self.proposer,
-            reads=self.reads,
-            long_reads=self.long_reads,
-            fail=self.fail,
-        )
-        is_forced = self.settings.force_new_cluster and not self.has_external_log
-        self.forks = Forks(
-            self.cluster, self.progress, self.wal.last_index() if is_forced else 0
-        )
-        self.rebuild = Rebuild(
-            settings=self.settings,
-            member_id=self.member_id,
-            log_id=self.log_id,
-            shell=self.shell,
-            store=self.store,
-            cluster=self.cluster,
-            alarms=self.alarms,
-            consensus=self.consensus,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            connectivity=self.connectivity,
-            calls=self.calls,
-            proposer=self.proposer,
-            flusher=self.flusher,
-        )
-        RebuildService(
-            member_id=self.member_id,
-            cluster=self.cluster,
-            alarms=self.alarms,
-            consensus=self.consensus,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            connectivity=self.connectivity,
-            data_mismatch=lambda: self.data_mismatch,
-            calls=self.calls,
-            proposer=self.proposer,
-        )
-        self.scrubber = Scrubber(
-            settings=self.settings,
-            clock=self.clock,
-            wall_now=self.wall_now,
-            make_chore=self.make_chore,
-            store=self.store,
-            wal=self.wal,
-            lifecycle=self.lifecycle,
-            progress=self.progress,
-        )
-        self.stalls = Stalls(
-            settings=self.settings,
-            store=self.store,
-            lessor=self.lessor,
-            consensus=self.consensus,
-            lifecycle=self.lifecycle,
-            view=self.view,
-            progress=self.progress,
-            data_mismatch=lambda: self.data_mismatch,
-            log_appender=self.log_appender,
-            flusher=self.flusher,
-            applier=self.applier,
-            leadership=self.leadership,
-        )
-        self.slow_requests = SlowRequestLogger(
-            self.settings, self.view, self.cluster, self.proposer.pending, self.reads
-        )
-        self.recovery_record = RecoveryRecord(
-            store=self.store,
-            cluster=self.cluster,
-            view=self.view,
-            wall_now=self.wall_now,
-            proposer=self.proposer,
-            flusher=self.flusher,
-        )
-        self.attach(self.forks)
-        self.attach(self.stalls)
-        self.attach(self.corruption)
-        self.attach(self.scrubber)
-        self.attach(self.recovery_record)
-
     def _bind_entry_points(self) -> None:
         """Bind the API layer's entry points directly, to avoid wrapper overhead."""
+        self.authenticate = self.auth.authenticate
         self.propose = self.proposer.propose
         self.propose_group = self.proposer.propose_group
         self.read = self.reads.read
@@ -519,32 +122,7 @@ class Replica:
         self.schedule = self.shell.schedule
         self.run_in_thread = self.shell.run_in_thread
 
-    # ----- attaching
-
-    def attach(self, component: Component) -> None:
-        """Add a component after the others. Do that before the first pump."""
-        self.components.append(component)
-        # Each message from a peer passes these, and most components admit them all.
-        if getattr(component.admits, "__func__", None) is not Component.admits:
-            self._message_checks.insert(0, component)
-
-    def make_chore(self, step: Step, *, is_patient: bool = False) -> Task:
-        """Return a task that works on the store.
-
-        It ends if the member stops or installs a snapshot. An exception stops the member.
-        """
-
-        def run() -> bool | Job[Any] | None:
-            if self.stopped or self.installing:
-                return False
-            try:
-                return step()
-            except Exception as exc:
-                # Otherwise the task would end in silence, with its work undone.
-                self.fail(exc)
-                return False
-
-        return Task(self.scheduler, run, is_patient=is_patient)
+    # ----- links
 
     def connect(self, links: Links) -> None:
         """Begin to use these links to the other members."""
@@ -943,14 +521,6 @@ class Replica:
             self.shell.request_pump()
 
         self.snapshots.install(snapshot, on_installed)
-
-    def _reload_state(self) -> None:
-        """Reload all state that is derived from the store. Raises: StorageError."""
-        self.hub.resync()
-        self.lessor.reload()
-        self.auth.reload()
-        self.alarms.reload()
-        self.cluster.reload()
 
     def _set_term(self, term: int) -> None:
         if term != self.view.term:

@@ -21,12 +21,13 @@ from revstore.interfaces.consensus import (
 from revstore.interfaces.recoveries import Forcing
 from revstore.interfaces.wal import Wal
 from revstore.types import ConfState
+from revstore_member.replica.assembly import Parts
 from revstore_member.replica.damage.rebuild import (
     is_rebuilding,
 )
 from revstore_member.replica.external import cache
 from revstore_member.replica.mode import MANUAL, Mode
-from revstore_member.replica.replica import Parts, Replica
+from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.leases import outage_min_s
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
