@@ -119,26 +119,76 @@ def test_interfaces_document_their_exceptions() -> None:
     assert not undocumented, undocumented
 
 
+REPLICA = "plugins/revstore_member/replica/"
+REPLICA_OWNERS = {
+    "replica.py": {"connectivity", "lifecycle", "member_summary", "view"},
+    "serving/leases.py": {"_response"},
+    "serving/long_reads.py": {"_task"},
+    "serving/proposals.py": {"backlog"},
+    "serving/watch_budget.py": {"_task"},
+    "storage/applier.py": {"_progress"},
+    "storage/snapshots.py": {"_incoming"},
+}
+"""For each file, the objects that it owns, and so may assign to."""
+
+
+def _assigned_attributes(node: ast.AST) -> list[ast.Attribute]:
+    return [
+        each
+        for each in ast.walk(node)
+        if isinstance(each, ast.Attribute) and isinstance(each.ctx, ast.Store)
+    ]
+
+
+def _aliases(function: ast.FunctionDef) -> dict[str, str]:
+    """Return what a function's names stand for, such as ``self._view`` for ``view``."""
+    aliases = {}
+    if function.name == "__init__":
+        for argument in function.args.args[1:] + function.args.kwonlyargs:
+            aliases[argument.arg] = f"self.<{argument.arg}>"
+    for node in ast.walk(function):
+        if not isinstance(node, ast.Assign):
+            continue
+        pairs = [(node.targets[0], node.value)]
+        if all(isinstance(side, ast.Tuple) for side in pairs[0]):
+            pairs = zip(node.targets[0].elts, node.value.elts, strict=True)
+        for target, value in pairs:
+            if isinstance(target, ast.Name) and isinstance(value, ast.Attribute):
+                aliases[target.id] = ast.unparse(value)
+    return aliases
+
+
+def _assignments_to_other_parts(path: Path) -> list[str]:
+    """List the assignments to objects that a file's classes hold, but do not own."""
+    owned = REPLICA_OWNERS.get(relative(path).removeprefix(REPLICA), ())
+    allowed = {f"self.{name}" for name in owned}
+    found = []
+    for function in _functions(path):
+        aliases = _aliases(function)
+        for node in _assigned_attributes(function):
+            first, dot, rest = ast.unparse(node.value).partition(".")
+            holder = aliases.get(first, first) + dot + rest
+            if holder.startswith("self.") and holder not in allowed:
+                found.append(f"{relative(path)}:{node.lineno} {ast.unparse(node)}")
+    return found
+
+
 def test_nothing_is_wired_by_assignment() -> None:
     """A slot holds one function, so a second user would silently replace the first.
 
-    The member's own parts share some of the replica's state, which holds no function.
+    Within the replica, each piece of state also has one owner, which alone assigns to it.
     """
-    shared_state = {"applied", "apply_sequence", "has_background_work", "removed"}
-    shared_state |= {"stall", "leader_changes_until", "failure"}
     owners = re.compile(r"\b_?(replica|peering|routes|table)\b")
     offenders = [
         f"{relative(path)}:{node.lineno} {ast.unparse(node)}"
         for path in source_files()
         if relative(path).startswith("plugins/")
-        for node in ast.walk(tree(path))
-        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        for node in _assigned_attributes(tree(path))
         if owners.search(ast.unparse(node.value))
-        if not (
-            relative(path).startswith("plugins/revstore_member")
-            and node.attr in shared_state
-        )
     ]
+    for path in source_files():
+        if relative(path).startswith(REPLICA):
+            offenders += _assignments_to_other_parts(path)
     assert not offenders, offenders
 
 

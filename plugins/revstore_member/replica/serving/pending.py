@@ -130,6 +130,10 @@ class Proposals:
             proposal.deadline = deadline
             self._forwarded[entries.decode(proposal.data).request_id] = proposal
 
+    def count_dropped(self, count: int) -> None:
+        """Count proposals that consensus has dropped, and that were never added."""
+        self.failed += count
+
     def pop_forwarded(self, request_id: int) -> Proposal | None:
         """Remove and return the forwarded proposal with this request ID."""
         return self._forwarded.pop(request_id, None)

@@ -268,7 +268,7 @@ class Proposer:
             self.queue = batch
             self.queued_data = data
             return
-        self.pending.failed += len(data)
+        self.pending.count_dropped(len(data))
         for proposal in split_all(batch):
             proposal.done(error)
 
