@@ -10,6 +10,7 @@ from typing import TypeVar
 from revstore.errors import StorageError
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_member.replica.cluster import ids
+from revstore_member.replica.damage.notes import find_known_damage
 from revstore_member.replica.startup.start import JoinInfo
 from revstore_sim.checkers import Observations
 from revstore_sim.disk import check_corruption_detection
@@ -86,7 +87,9 @@ class SimCluster:
         self, node: Node, joining: JoinInfo | None, is_new_process: bool = False
     ) -> None:
         try:
-            if is_new_process and (damage := node.process.repair.before_start()):
+            if is_new_process and (
+                damage := find_known_damage(node.files, node.settings)
+            ):
                 node.process.begin(damage)
             else:
                 node.start(joining)

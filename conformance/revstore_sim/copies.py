@@ -44,7 +44,7 @@ class Copy(Node):
 
     def on_responses(self, responses: Mapping[str, bytes]) -> None:
         status = decode_peer_status(responses.get(self.original.url, b""))
-        if status and status.standing and not status.standing.may_be_copy:
+        if status and status.identity and not status.identity.may_be_copy:
             self.known_at = min(self.known_at, self.world.loop.now)
 
     def boot(self) -> None:

@@ -6,14 +6,12 @@ from collections.abc import Sequence
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import Message
-from revstore_member.replica.damage import rebuild, repair
+from revstore_member.replica.damage import notes, rebuild, repair_files
 from revstore_member.replica.damage.backend_copy import BackendCopy
-from revstore_member.replica.damage.rebuild import (
-    REPLICATION_TYPES,
-    Rebuild,
-    RebuildService,
-)
-from revstore_member.replica.damage.repair import Damage, Repair
+from revstore_member.replica.damage.notes import Damage
+from revstore_member.replica.damage.rebuild import REPLICATION_TYPES, Rebuild
+from revstore_member.replica.damage.rebuild_service import RebuildService
+from revstore_member.replica.damage.repair import Repair
 from revstore_member.replica.damage.repair_decision import (
     Ids,
     find_rebuild_source,
@@ -85,7 +83,7 @@ def no_scrub() -> Sequence[Patch]:
 @mutant("repairs")
 def outdated_mark_in_backend() -> Sequence[Patch]:
     """Only the backend records that a log is outdated, so a copy lifts the mark."""
-    return [(repair, "find_restriction", lambda files, data_dir: None)]
+    return [(notes, "find_restriction", lambda files, data_dir: None)]
 
 
 @mutant("repairs")
@@ -107,7 +105,7 @@ def intact_log_given_up() -> Sequence[Patch]:
 @mutant("repairs")
 def repair_needs_three_copies() -> Sequence[Patch]:
     """The damaged files are kept even if the new ones then do not fit."""
-    return [(repair, "make_room", lambda files, is_received: None)]
+    return [(repair_files, "make_room", lambda files, is_received: None)]
 
 
 @mutant("repairs")

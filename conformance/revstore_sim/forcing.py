@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from revstore.errors import DivergedError
 from revstore.proto import rpc_pb2
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import notes
+from revstore_member.replica.damage.notes import note_damage
 from revstore_sim.checkers import MessageChecker, Observations
 from revstore_sim.network import Network
 from revstore_sim.node import Node, Reply
@@ -36,7 +37,7 @@ class _Member(Node):
         return MessageChecker()
 
     def boot(self) -> None:
-        if self.has_left or repair.find_restriction(self.files, self.settings.data_dir):
+        if self.has_left or notes.find_restriction(self.files, self.settings.data_dir):
             return
         self.new_process()
         self.start()
@@ -44,7 +45,7 @@ class _Member(Node):
     def _on_stopped(self) -> None:
         failure = self.replica.failure
         if isinstance(failure, DivergedError):
-            repair.note_damage(self.files, failure, was_serving=self.serving)
+            note_damage(self.files, failure, was_serving=self.serving)
             self.world.counters["forcing: members that kept their data"] += 1
         elif failure is None:
             self.has_left = True

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from revstore_features.membership.automatic import decision
 from revstore_features.membership.automatic.decision import Propose, Survey, Wait
 from revstore_features.membership.automatic.messages import Report, Roster, Seat
-from revstore_features.membership.automatic.surveyor import Surveyor
+from revstore_features.membership.automatic.poller import PeerPoller
 from revstore_member.replica.startup.start import JoinInfo
 from revstore_sim.mutant_registry import Patch, mutant
 
@@ -29,7 +29,7 @@ def silent_peer_is_empty() -> Sequence[Patch]:
 @mutant("joins", seeds=(14,))
 def founder_trusts_its_roster() -> Sequence[Patch]:
     """A member asks only the peers in its own roster."""
-    return [(Surveyor, "include", lambda self, urls: None)]
+    return [(PeerPoller, "include", lambda self, urls: None)]
 
 
 @mutant("joins", seeds=(6,))

@@ -25,7 +25,11 @@ from revstore_member.api.inprocess import DirectCall, DirectStream, invoke, open
 from revstore_member.api.service import Services, build_table
 from revstore_member.replica.cluster.announcement import announce, is_announced
 from revstore_member.replica.cluster.ids import member_id
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import (
+    connect_to_contacts,
+    encode_contacts,
+    note_damage,
+)
 from revstore_member.replica.mode import Mode, server_mode
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.batching import Pump
@@ -212,7 +216,7 @@ class Node(Machine):
         self.peers = SimulatedPeers(
             self, self.replica, self.make_checker(), is_copy=self.is_copy
         )
-        repair.connect_to_contacts(self.files, self.replica, self.peers.peering)
+        connect_to_contacts(self.files, self.replica, self.peers.peering)
         self.table = build_table(self.replica)
         self.up = True
         if self.identity is not None:
@@ -261,7 +265,7 @@ class Node(Machine):
             announce(self.replica, on_result)
 
     def _save_contacts(self) -> None:
-        self.disk.notes[layout.CONTACTS] = repair.encode_contacts(self.replica)
+        self.disk.notes[layout.CONTACTS] = encode_contacts(self.replica)
 
     def maybe_repair(self, error: Exception | None) -> bool:
         """Begin a repair if the error reports damage that was really injected."""
@@ -273,7 +277,7 @@ class Node(Machine):
         was_serving = self.serving
         self._exit()
         self.disk.end_process()
-        repair.note_damage(self.files, error, was_serving=was_serving)
+        note_damage(self.files, error, was_serving=was_serving)
         self.process.begin(error)
         return True
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from revstore.interfaces.consensus import ConfChange, ConfChangeType
-from revstore_features.membership.automatic.surveyor import remove_surplus
+from revstore_features.membership.automatic.surplus import remove_surplus
 from revstore_sim.cluster import Actor
 from revstore_sim.coroutines import drive
 from revstore_sim.machine import MachineClock
@@ -109,7 +109,7 @@ class PodEvents(Actor):
             return False
         pods = [pod for pod in self._listed() if pod.up and pod.member_id in voters]
         return len(pods) == len(voters) and all(
-            pod.resident.describe().is_healthy
+            pod.agent.describe().is_healthy
             and pod.conf_state.voters == voters
             and pod.replica.membership.removal.durable
             for pod in pods

@@ -7,6 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from revstore_conformance.simulated_disk import SimulatedFiles
+from revstore_features.membership.automatic.agent import MembershipAgent
 from revstore_features.membership.automatic.decision import Found
 from revstore_features.membership.automatic.messages import Query, Roster, decode
 from revstore_features.membership.automatic.newcomer import (
@@ -14,7 +15,6 @@ from revstore_features.membership.automatic.newcomer import (
     needs_identity,
     opening_settings,
 )
-from revstore_features.membership.automatic.resident import Resident
 from revstore_member.replica.cluster import ids
 from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.state.requests import MemberChangeKind
@@ -122,7 +122,7 @@ class Pod(Node):
             self.network, cluster.pods, self.clock, self
         )
         self.newcomer: Newcomer | None = None
-        self.resident: Resident
+        self.agent: MembershipAgent
 
     @property
     def is_running(self) -> bool:
@@ -132,12 +132,14 @@ class Pod(Node):
         super().start(joining)
         self.cluster.owners[self.disk] = self.member_id
         self.cluster.cluster_id = self.replica.cluster_id
-        self.resident = Resident(self.flags, self.files, self.messenger, self.replica)
-        self.replica.attach(self.resident)
-        drive(self.resident.run(), lambda result: None)
+        self.agent = MembershipAgent(
+            self.flags, self.files, self.messenger, self.replica
+        )
+        self.replica.attach(self.agent)
+        drive(self.agent.run(), lambda result: None)
 
     def may_serve(self) -> bool:
-        if not self.resident.may_serve():
+        if not self.agent.may_serve():
             return False
         is_alone = len(self.conf_state.voters) < 2 < len(self.flags.initial_cluster)
         if is_alone and not any(member.clientURLs for member in self.replica.members()):

@@ -15,10 +15,11 @@ from typing import Any
 from revstore.errors import CorruptionError, RevstoreError, StorageError, TransportError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import repair_files
 from revstore_member.replica.damage.backend_copy import BackendCopy
-from revstore_member.replica.damage.rebuild import COPY
-from revstore_member.replica.damage.repair import Damage, Repair, Sizes
+from revstore_member.replica.damage.notes import Damage, Sizes
+from revstore_member.replica.damage.rebuild_service import COPY
+from revstore_member.replica.damage.repair import Repair
 from revstore_member.replica.peers.calls import PeerCalls
 from revstore_member.replica.peers.peer_status import (
     STATUS_REQUEST,
@@ -45,7 +46,7 @@ REPAIRS_MAX = 3
 
 
 class MachineFiles:
-    """``repair.Files`` on a machine's disk."""
+    """``notes.Files`` on a machine's disk."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine, self._world = machine, machine.world
@@ -55,7 +56,7 @@ class MachineFiles:
         return SimulatedInbox(self._machine.disk, self._make_room)
 
     def _make_room(self, is_received: bool) -> None:
-        repair.make_room(self, is_received)
+        repair_files.make_room(self, is_received)
         disk = self._machine.disk
         if is_received and disk.damaged_bytes and disk.capacity_bytes < 3 * COPY_BYTES:
             self._fail("room for a repair", "needs room for three copies")

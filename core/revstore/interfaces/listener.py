@@ -143,7 +143,7 @@ class Feed(ABC):
         return False
 
     def recoveries(self) -> Recoveries:
-        """Return the store's record of restores and forcings. Raises: nothing.
+        """Return the store's record of restores and forced recoveries. Raises: nothing.
 
         The result is at least as new as the entries that were delivered.
         """

@@ -25,9 +25,12 @@ docs/design/identity.md.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
+
+if TYPE_CHECKING:
+    from revstore.interfaces.consensus import LogReader
 
 
 class Restore(msgspec.Struct, frozen=True):
@@ -53,7 +56,7 @@ class Restore(msgspec.Struct, frozen=True):
         return range(self.revision + 1, self.jumped_to)
 
 
-class Forcing(msgspec.Struct, frozen=True):
+class ForcedRecovery(msgspec.Struct, frozen=True):
     """One start with ``--force-new-cluster`` that took effect."""
 
     unix_time: float
@@ -75,7 +78,7 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     """The record. Each tuple has its oldest item first."""
 
     restores: tuple[Restore, ...] = ()
-    forcings: tuple[Forcing, ...] = ()
+    forced: tuple[ForcedRecovery, ...] = msgspec.field(default=(), name="forcings")
     """The forced recoveries since the last restore, which replaces all members."""
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
@@ -90,17 +93,27 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def chosen_at(self) -> float:
         """The Unix time of the last forced recovery that an operator chose, or 0."""
-        times = (recovery.unix_time for recovery in self.forcings if recovery.is_chosen)
+        times = (recovery.unix_time for recovery in self.forced if recovery.is_chosen)
         return max(times, default=0.0)
 
-    def with_forcings_of(self, other: Recoveries) -> Recoveries:
+    def merged_with(self, other: Recoveries) -> Recoveries:
         """Return this record with another's forced recoveries and splits added.
 
         The order of such merges does not matter, and neither does a repetition.
         """
-        by_time = {each.unix_time: each for each in (*other.forcings, *self.forcings)}
+        by_time = {each.unix_time: each for each in (*other.forced, *self.forced)}
         merged = tuple(by_time[unix_time] for unix_time in sorted(by_time))
         return Recoveries(self.restores, merged, self.splits | other.splits)
+
+
+def log_end(log: LogReader) -> tuple[int, int]:
+    """Return the term and index of a log's last entry. Raises: StorageError.
+
+    Compare two results as Raft compares logs in an election: the log with the greater
+    result has all committed entries of the other.
+    """
+    index = log.last_index()
+    return log.term(index) or 0, index
 
 
 class Findings(NamedTuple):

@@ -16,8 +16,8 @@ from revstore.plugin.manager import PluginManager
 from revstore_commands.offline.member_files import InspectionView, MemberFiles
 from revstore_member.backup.file import may_be_backup
 from revstore_member.backup.readable import ReadableBackup
-from revstore_member.replica.damage.rebuild import is_rebuilding, publishes
-from revstore_member.replica.damage.repair import find_restriction
+from revstore_member.replica.damage.log_ids import is_rebuilding, publishes
+from revstore_member.replica.damage.notes import find_restriction
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.external.cache import is_cache
 from revstore_member.replica.startup.checks import MemberStorage, check_log_range

@@ -52,7 +52,7 @@ class Identity(msgspec.Struct, frozen=True):
     member_id: int
     cluster_id: int
     log_id: int
-    """See ``revstore_member.replica.damage.rebuild``: votes with a different log ID are ignored."""
+    """See ``revstore_member.replica.damage.log_ids``: votes with a different log ID are ignored."""
 
 
 class BuildResult(msgspec.Struct, frozen=True):

@@ -47,9 +47,9 @@ def prepare_member(setup: Setup) -> Preparation | None:
 def attach_member(replica: Replica, setup: Setup) -> Sequence[Component]:
     if not setup.flags.get("auto-membership"):
         return []
-    from revstore_features.membership.startup import make_resident
+    from revstore_features.membership.startup import make_agent
 
-    return [make_resident(replica, setup)]
+    return [make_agent(replica, setup)]
 
 
 @core_hooks.hookimpl

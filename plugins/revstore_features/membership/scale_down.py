@@ -15,7 +15,7 @@ from revstore.cli import output
 from revstore.common import logs
 from revstore.errors import Unavailable, UsageError
 from revstore.plugin.manager import PluginManager
-from revstore_features.membership.automatic.surveyor import remove_surplus
+from revstore_features.membership.automatic.surplus import remove_surplus
 from revstore_features.membership.flags import omits_members
 from revstore_features.membership.startup import make_messenger
 from revstore_member.server.config.formats import Format, parse_value

@@ -1,7 +1,7 @@
 """Connects ``--auto-membership`` to a server's real files, peer port and archive.
 
 ``AutoOpening`` runs before the data directory is opened. It finds out from the peers
-whether this process creates the cluster, joins it, or forces a new one. ``make_resident``
+whether this process creates the cluster, joins it, or forces a new one. ``make_agent``
 returns the part that runs afterwards. The rules are in ``automatic.decision``.
 """
 
@@ -18,14 +18,17 @@ from revstore.common.detached import run_detached
 from revstore.errors import ConfigError, RevstoreError
 from revstore.interfaces.listener import History
 from revstore.interfaces.peers import PeerOptions
+from revstore_features.membership.automatic.agent import MembershipAgent
 from revstore_features.membership.automatic.decision import Found
-from revstore_features.membership.automatic.forcing import ForceRequest, is_quorum_lost
+from revstore_features.membership.automatic.force_once import (
+    ForceRequest,
+    is_quorum_lost,
+)
 from revstore_features.membership.automatic.newcomer import (
     Newcomer,
     needs_identity,
     opening_settings,
 )
-from revstore_features.membership.automatic.resident import Resident
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.peers.peering import NO_CLUSTER, PeerSettings
 from revstore_member.replica.replica import Replica
@@ -53,12 +56,12 @@ def make_messenger(peers: PeerSettings | None) -> PeerMessenger:
     return PeerMessenger(peers, ASK_TIMEOUT_S)
 
 
-def make_resident(replica: Replica, setup: Setup) -> Resident:
+def make_agent(replica: Replica, setup: Setup) -> MembershipAgent:
     """Return the component for an open member."""
     settings, messenger = _pin_deployment(setup), make_messenger(setup.peers)
     is_alone = len(settings.initial_cluster) == 1
     restores = is_alone and initial_restore.restorers(settings)
-    return Resident(
+    return MembershipAgent(
         settings,
         RepairFiles.of(settings),
         messenger,

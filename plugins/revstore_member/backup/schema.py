@@ -46,7 +46,7 @@ VERSION, DOWNGRADE = b"clusterVersion", b"downgrade"
 ETCD_RULES = b"revstoreEtcdRules"
 """Present if later entries are applied by etcd's rules. etcd ignores this row."""
 RECOVERIES = b"revstoreRecoveries"
-"""The record of restores and forcings, if it has any. etcd ignores this row too."""
+"""The record of restores and forced recoveries, if any. etcd ignores this row too."""
 
 CONF_STATE_LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 SCHEMA_VERSION = "3.6.0"

@@ -26,10 +26,8 @@ from revstore_member.replica.cluster.membership import (
 from revstore_member.replica.cluster.recoveries import RecoveryRecord
 from revstore_member.replica.cluster.removal import Removal
 from revstore_member.replica.components import Component, Components, Events
-from revstore_member.replica.damage.rebuild import (
-    Rebuild,
-    RebuildService,
-)
+from revstore_member.replica.damage.rebuild import Rebuild
+from revstore_member.replica.damage.rebuild_service import RebuildService
 from revstore_member.replica.damage.scrubber import Scrubber
 from revstore_member.replica.member_state import (
     ApplyProgress,

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from revstore.interfaces.transport import Call, ClientServer, Method
     from revstore.proto.rpc_pb2 import AlarmRequest
     from revstore.types import ApplyResult
-    from revstore_member.replica.peers.standing import Standing
+    from revstore_member.replica.peers.identity_status import IdentityStatus
 
 
 class Component:
@@ -71,8 +71,8 @@ class Component:
         """Respond to a question at the peer URL; empty if it is not for this component."""
         return b""
 
-    def standing(self) -> Standing | None:
-        """Return the part of this member's status that says who it is."""
+    def identity_status(self) -> IdentityStatus | None:
+        """Return the part of this member's status that reveals copies and splits."""
         return None
 
     # ----- clients

@@ -49,10 +49,8 @@ from revstore_member.replica.assembly import Assembly, Parts
 from revstore_member.replica.cluster.membership import (
     MEMBERSHIP_IS_AUTOMATIC,
 )
-from revstore_member.replica.damage.rebuild import (
-    VOTE_TYPES,
-    has_lost_log,
-)
+from revstore_member.replica.damage.log_ids import has_lost_log
+from revstore_member.replica.damage.rebuild import VOTE_TYPES
 from revstore_member.replica.peers.links import Links
 from revstore_member.replica.serving.headers import Headers
 from revstore_member.replica.settings import MemberSettings

@@ -34,7 +34,12 @@ from revstore.errors import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore_member.replica.cluster.announcement import announce, is_announced
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import (
+    connect_to_contacts,
+    encode_contacts,
+    note_damage,
+    try_note,
+)
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.mode import Mode
 from revstore_member.replica.peers.peering import Peering, PeerSettings
@@ -180,7 +185,7 @@ class AsyncNode:
             await self._verify()
         if self._peers is not None:
             self.peering = await self._join(self._peers)
-            repair.connect_to_contacts(self._files, replica, self.peering)
+            connect_to_contacts(self._files, replica, self.peering)
             self._call_first(self.peering)
         for component in replica.components:
             self._run_until_closed(component.run())
@@ -233,14 +238,14 @@ class AsyncNode:
         except StorageError as exc:
             self.replica.fail(exc)
             raise
-        repair.try_note(self._files, layout.SUSPECT, None)
+        try_note(self._files, layout.SUSPECT, None)
 
     def _save_contacts(self) -> None:
         replica, files = self.replica, self._files
         had_peers = not replica.is_only_member or replica.settings.force_new_cluster
         if had_peers or files.read_note(layout.CONTACTS) is not None:
-            note = repair.encode_contacts(replica)
-            save = partial(repair.try_note, files, layout.CONTACTS, note)
+            note = encode_contacts(replica)
+            save = partial(try_note, files, layout.CONTACTS, note)
             self.run_in_thread(save, lambda result: None)
 
     async def _wait_until_ready(self) -> None:
@@ -419,7 +424,7 @@ class AsyncNode:
 
     def _note_damage(self) -> None:
         if (damage := self.replica.damage) is not None:
-            repair.note_damage(self._files, damage, was_serving=self._has_started)
+            note_damage(self._files, damage, was_serving=self._has_started)
 
     async def _wait_for_requests(self) -> None:
         """Wait for pending requests, with a timeout if there are other members."""

@@ -11,14 +11,14 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from random import SystemRandom
-from typing import TYPE_CHECKING
 
 from revstore.common.clock import MonotonicClock
 from revstore.errors import ApiError, CorruptionError, TransportError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOptions
 from revstore.interfaces.wal import Wal
-from revstore_member.replica.damage.rebuild import COPY
+from revstore_member.replica.damage.backend_copy import BackendCopy
+from revstore_member.replica.damage.rebuild_service import COPY
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.peers.calls import PeerCalls
 from revstore_member.replica.peers.peer_status import (
@@ -32,9 +32,6 @@ from revstore_member.replica.startup.datadir import DataDir, has_data
 from revstore_member.server.hookspecs import Setup
 from revstore_member.state.apply.entries import decode_metadata
 from revstore_member.state.mvcc.tables import KEYSPACES
-
-if TYPE_CHECKING:
-    from revstore_member.replica.damage.backend_copy import BackendCopy
 
 ASK_TIMEOUT_S = 3.0
 OFFER_TIMEOUT_S = 10.0

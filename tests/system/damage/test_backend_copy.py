@@ -27,6 +27,11 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore_commands.offline.check import check
 from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import (
+    encode_contacts,
+    find_known_damage,
+    note_damage,
+)
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.peers.peer_status import (
     describe_status,
@@ -111,7 +116,9 @@ def repair_from(source: VirtualMember, stored: MemberSettings) -> str:
     transport = Mock(join=join, ask=ask, capabilities=Mock(etcd_peers=False))
     peers = PeerSettings(transport, ())
     process = Repairs(make_setup(stored, peers), []).repair
-    damage = process.before_start() or CorruptionError("a row is damaged")
+    damage = find_known_damage(RepairFiles.of(stored), stored) or CorruptionError(
+        "a row is damaged"
+    )
     try:
         return "rebuilt" if asyncio.run(process.run(damage)) else "copied"
     except CorruptionError as exc:
@@ -263,7 +270,7 @@ def test_outdated_log_is_never_kept(
         member.replica.fail(error)
     settings = close(member)
     if evidence == "note":
-        repair.note_damage(RepairFiles.of(settings), error, was_serving=False)
+        note_damage(RepairFiles.of(settings), error, was_serving=False)
     elif evidence == "suspect":
         (member.path / "suspect").write_text(f"{error}\n")
     else:
@@ -275,9 +282,7 @@ def test_outdated_log_is_never_kept(
     assert "no leader" in repair_from(cluster["b"], settings)
     assert repair_from(cluster["a"], settings) == "rebuilt"
     member.start(joining=RejoinInfo(member.id, cluster["a"].replica.cluster_id))
-    assert (
-        repair.Repair(settings, RepairFiles.of(settings), None).before_start() is None
-    )
+    assert find_known_damage(RepairFiles.of(settings), settings) is None
 
 
 @pytest.mark.parametrize("loses_log", [False, True])
@@ -293,7 +298,7 @@ def test_working_cluster_is_not_called_lost(
 ) -> None:
     """The error names the real obstacle, and no way out that would split the cluster."""
     member = cluster["c"]
-    (member.path / layout.CONTACTS).write_bytes(repair.encode_contacts(member.replica))
+    (member.path / layout.CONTACTS).write_bytes(encode_contacts(member.replica))
     settings = close(member)
     if change == "remove":
         cluster.advance(6)

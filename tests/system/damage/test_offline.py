@@ -27,8 +27,12 @@ from revstore_commands.offline.defragment import defragment
 from revstore_commands.offline.migrate import migrate
 from revstore_commands.offline.restore import restore_snapshot
 from revstore_commands.offline.salvage import Salvage, salvage
-from revstore_member.replica.damage import repair
 from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.damage.notes import (
+    Contacts,
+    find_known_damage,
+    note_damage,
+)
 from revstore_member.replica.settings import MemberSettings, PluginChoice
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.datadir import has_data
@@ -138,7 +142,7 @@ def test_rejected_write_stays_rejected(
 
 def test_migration_keeps_what_the_member_knows(data: Path) -> None:
     """A repair still asks the right peers."""
-    contacts, new = repair.Contacts(1, 2, ()), data.with_name("new")
+    contacts, new = Contacts(1, 2, ()), data.with_name("new")
     files.RepairFiles(data).write_note(layout.CONTACTS, msgspec.json.encode(contacts))
     migrate(data, settings(new), PLUGINS)
     assert files.read_contacts(new) == contacts
@@ -196,16 +200,14 @@ def test_restore_forgets_what_the_old_member_knew(data: Path) -> None:
         store.backup(backup := data.with_name("backup"))
     files.RepairFiles(data).write_note(
         layout.CONTACTS,
-        msgspec.json.encode(repair.Contacts(1, 2, ("http://old:2380",))),
+        msgspec.json.encode(Contacts(1, 2, ("http://old:2380",))),
     )
-    repair.note_damage(
+    note_damage(
         files.RepairFiles(data), DivergedError("entry 7 differs"), was_serving=False
     )
     files.RepairFiles(data, None, "lmdb").set_aside(keep_log=False)
     revstore.restore(backup, data)
-    assert not repair.Repair(
-        settings(data), files.RepairFiles(data), None
-    ).before_start()
+    assert not find_known_damage(files.RepairFiles(data), settings(data))
     assert files.read_contacts(data) is None
 
 

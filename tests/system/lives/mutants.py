@@ -10,7 +10,7 @@ def forcing_stays_with_the_survivor():
     from revstore_features.integrity.identity import forced_recovery
     from revstore_member.replica.startup import conf_entries
 
-    conf_entries._record_entry = lambda forcing: b""
+    conf_entries._record_entry = lambda recovery: b""
     forced_recovery.sync_records = lambda replica, peers: None
 
 
@@ -24,13 +24,13 @@ def empty_archive_is_believed():
 
 def number_outlasts_the_disk():
     """A member without a past takes a leftover number for a request."""
-    from revstore_features.membership.automatic import forcing, newcomer
+    from revstore_features.membership.automatic import force_once, newcomer
 
     def create(self, settings, *arguments, create=newcomer.Newcomer.__init__):
         create(self, settings, *arguments)
         self._may_found &= not settings.force_new_cluster
 
-    forcing._has_run = lambda files: True
+    force_once._has_run = lambda files: True
     newcomer.Newcomer.__init__ = create
 
 

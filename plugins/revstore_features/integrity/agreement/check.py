@@ -46,7 +46,7 @@ from revstore_features.integrity.agreement.digests import (
 )
 from revstore_features.integrity.agreement.quarantine import Quarantine
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files
 from revstore_member.replica.peers.calls import DIGEST, DIGEST_TIMEOUT_S
 from revstore_member.replica.replica import Replica
 from revstore_member.state.observers import Observers
@@ -83,7 +83,7 @@ def needs_marker(
 class DigestCheck(Component):
     """Runs one round at a time, and passes its results on."""
 
-    def __init__(self, replica: Replica, files: repair.Files) -> None:
+    def __init__(self, replica: Replica, files: Files) -> None:
         self._replica = replica
         self._calls = replica.calls
         self._proposer = replica.proposer

@@ -21,7 +21,7 @@ from revstore_features.integrity.agreement.check import DigestCheck
 from revstore_features.integrity.agreement.differences import Matches
 from revstore_features.integrity.agreement.digests import Aspect
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, try_note
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.startup import layout
 
@@ -46,7 +46,7 @@ class MigrationCheck(Component):
     """Attached while the data directory has the file ``migrated``."""
 
     def __init__(
-        self, replica: Replica, files: repair.Files, digest_check: DigestCheck
+        self, replica: Replica, files: Files, digest_check: DigestCheck
     ) -> None:
         self._replica = replica
         self._files = files
@@ -61,7 +61,7 @@ class MigrationCheck(Component):
         if not self._has_passed:
             await _wait_for_equal_majority(self._replica, self._digest_check)
             self._has_passed = True
-        repair.try_note(self._files, layout.MIGRATED, None)
+        try_note(self._files, layout.MIGRATED, None)
 
     def withholds_snapshot(self, member: int) -> bool:
         if self._has_passed:

@@ -26,7 +26,7 @@ from revstore import errors
 from revstore.common import logs
 from revstore_features.integrity.agreement.differences import Differences, InMajority
 from revstore_features.integrity.agreement.digests import Aspect
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, try_note
 from revstore_member.replica.peers.calls import DIGEST_TIMEOUT_S
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.startup import layout
@@ -50,7 +50,7 @@ EXTERNAL_LOG_ADVICE = (
 class Quarantine:
     """Begins and ends the quarantine, and saves it in the data directory."""
 
-    def __init__(self, replica: Replica, files: repair.Files) -> None:
+    def __init__(self, replica: Replica, files: Files) -> None:
         """Resume the quarantine of an earlier process, if there was one."""
         self._replica = replica
         self._files = files
@@ -104,7 +104,7 @@ class Quarantine:
             return
         self._aspects = frozenset(aspects)
         note = " ".join(sorted(aspects)).encode()
-        repair.try_note(self._files, layout.OUTVOTED, note or None)
+        try_note(self._files, layout.OUTVOTED, note or None)
         self._announce()
 
     def _announce(self) -> None:

@@ -27,7 +27,7 @@ from revstore_features.integrity.identity.copy_decision import (
     Responder,
     decide_copy,
 )
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, read_note, try_note
 from revstore_member.replica.peers.peer_status import (
     PeerStatus,
     ask_for_status,
@@ -60,7 +60,7 @@ class CopyCheck:
     """Delays a member's outgoing peer connections until it seems to be the original."""
 
     def __init__(
-        self, replica: Replica, files: repair.Files, messenger: Messenger, process: int
+        self, replica: Replica, files: Files, messenger: Messenger, process: int
     ) -> None:
         """Call this before the member connects to its peers.
 
@@ -71,7 +71,7 @@ class CopyCheck:
         self._messenger = messenger
         self._process = process
         self._flags = GivenFlags.of(replica.settings)
-        recorded = repair.read_note(files, layout.DEPLOYMENT, RecordedFlags)
+        recorded = read_note(files, layout.DEPLOYMENT, RecordedFlags)
         # Without a record, there is nothing to compare with, so nothing has changed.
         self._recorded = recorded or self._flags.applied_to(DEFAULT_FLAGS)
         self._is_settled = False
@@ -147,7 +147,7 @@ class CopyCheck:
         return any(status.is_connected_to(replica.member_id) for status in statuses)
 
     def _is_own(self, status: PeerStatus) -> bool:
-        return status.standing is not None and status.standing.process == self._process
+        return status.identity is not None and status.identity.process == self._process
 
     def _is_original(self, status: PeerStatus) -> bool:
         # A stale DNS record can lead the original to its copy. So a process that is in
@@ -173,7 +173,7 @@ class CopyCheck:
     def _save(self, record: RecordedFlags) -> None:
         self._recorded = record
         note = msgspec.json.encode(record, order="deterministic")
-        repair.try_note(self._files, layout.DEPLOYMENT, note)
+        try_note(self._files, layout.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
         """Propose a 'member update'. The next ``run_once`` sees its result."""

@@ -27,6 +27,7 @@ from revstore_features.integrity.identity.force_decision import (
     runs_on_copy,
 )
 from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Contacts, Files, read_note
 from revstore_member.replica.peers.peer_status import (
     STATUS_REQUEST,
     PeerStatus,
@@ -54,7 +55,7 @@ class ForceFlag:
     """The check for a start that has the flag."""
 
     def __init__(
-        self, settings: MemberSettings, files: repair.Files, record: ForceRecord
+        self, settings: MemberSettings, files: Files, record: ForceRecord
     ) -> None:
         """``record`` says whether the last start had the flag too."""
         self._settings = settings
@@ -68,7 +69,7 @@ class ForceFlag:
         """
         files = self._files
         # This file has the member's IDs and its peers' URLs from its last run.
-        contacts = repair.read_note(files, layout.CONTACTS, repair.Contacts)
+        contacts = read_note(files, layout.CONTACTS, Contacts)
         if files.is_empty() or contacts is None or not contacts.peer_urls:
             return True  # There is no cluster to split.
         found = await self._wait_for_peers(messenger, contacts)
@@ -81,7 +82,7 @@ class ForceFlag:
         return action is ForceAction.FORCE
 
     async def _wait_for_peers(
-        self, messenger: Messenger, contacts: repair.Contacts
+        self, messenger: Messenger, contacts: Contacts
     ) -> ForceFindings:
         """Ask the peers until the findings allow a decision."""
         wait_s = repair.peer_wait_s(self._settings)
@@ -99,11 +100,9 @@ class ForceFlag:
             found = found._replace(has_waited=messenger.clock.now() >= deadline)
         return found
 
-    async def _ask(
-        self, messenger: Messenger, contacts: repair.Contacts
-    ) -> ForceFindings:
+    async def _ask(self, messenger: Messenger, contacts: Contacts) -> ForceFindings:
         flags = GivenFlags.of(self._settings)
-        recorded = repair.read_note(self._files, layout.DEPLOYMENT, RecordedFlags)
+        recorded = read_note(self._files, layout.DEPLOYMENT, RecordedFlags)
         recorded = recorded or flags.applied_to(DEFAULT_FLAGS)
         # If this is a copy, the original may respond at the recorded URLs.
         urls = {*contacts.peer_urls, *recorded.peer_urls}

@@ -33,18 +33,19 @@ from revstore.common import logs
 from revstore.errors import ApiError, DivergedError
 from revstore.interfaces.recoveries import (
     Findings,
-    Forcing,
+    ForcedRecovery,
     Recoveries,
     Verdict,
     decide,
+    log_end,
 )
 from revstore_features.integrity.identity.record_sync import sync_records
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import (
     PeerStatus,
     ask_for_status,
     peer_urls,
 )
-from revstore_member.replica.peers.standing import Standing, log_end
 from revstore_member.replica.replica import Replica
 
 if TYPE_CHECKING:
@@ -79,7 +80,9 @@ def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> P
 
 
 def had_majority(
-    recovery: Forcing, survivor: Standing, removed: Sequence[Standing]
+    recovery: ForcedRecovery,
+    survivor: IdentityStatus,
+    removed: Sequence[IdentityStatus],
 ) -> bool:
     """Return whether the removed members had a working quorum during a recovery.
 
@@ -119,7 +122,7 @@ class RecoveryCheck:
         self._ask_at = -inf
         self._remind_at = -inf
 
-    async def run_once(self, own: Standing) -> None:
+    async def run_once(self, own: IdentityStatus) -> None:
         """Ask the peers if there is a reason to. Raises: StorageError."""
         replica = self._replica
         self._once_connected |= own.connected
@@ -147,7 +150,7 @@ class RecoveryCheck:
         return bool(self._ignored) and self._replica.clock.now() >= self._ask_at
 
     def _handle_status(
-        self, peer: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
+        self, peer: PeerStatus, own: IdentityStatus, statuses: Sequence[PeerStatus]
     ) -> None:
         replica = self._replica
         was_connected = peer.member_id in self._once_connected
@@ -156,32 +159,32 @@ class RecoveryCheck:
                 self._handle_survivor(peer, own, statuses)
             case PeerKind.MEMBER:
                 self._set_ignored(peer.member_id, set())
-                if peer.standing is not None:
+                if peer.identity is not None:
                     # Otherwise, a rolling restart would make the quorum look younger
                     # than a recovery that it has worked through.
-                    replica.leadership.inherit_majority(peer.standing.majority_s)
+                    replica.leadership.inherit_majority(peer.identity.majority_s)
             case PeerKind.SUSPECT:
                 pass  # Keep the result of ``_verify_rejection``.
             case PeerKind.FORMER_MEMBER:
                 self._set_ignored(peer.member_id, set())
 
     def _handle_survivor(
-        self, survivor: PeerStatus, own: Standing, statuses: Sequence[PeerStatus]
+        self, survivor: PeerStatus, own: IdentityStatus, statuses: Sequence[PeerStatus]
     ) -> None:
         recovery = survivor.find_recovery_without(self._replica.member_id)
         assert recovery is not None
-        assert survivor.standing is not None
+        assert survivor.identity is not None
         # The members that have joined the survivor reject us too.
         its_members = {member.id for member in survivor.members} - recovery.removed
         self._set_ignored(survivor.member_id, its_members)
         removed = [
-            status.standing
+            status.identity
             for status in statuses
-            if status.standing is not None and status.member_id in recovery.removed
+            if status.identity is not None and status.member_id in recovery.removed
         ]
         found = Findings(
             is_forced_out=True,
-            kept_majority=had_majority(recovery, survivor.standing, [own, *removed]),
+            kept_majority=had_majority(recovery, survivor.identity, [own, *removed]),
             can_rejoin=self._can_rejoin,
             has_more=log_end(self._replica.wal) > recovery.log_end,
         )
@@ -217,7 +220,7 @@ class RecoveryCheck:
             self._ignored[survivor] = members
         self._removal.disregard(set().union(*self._ignored.values()))
 
-    def _keep_serving(self, survivor: int, recovery: Forcing) -> None:
+    def _keep_serving(self, survivor: int, recovery: ForcedRecovery) -> None:
         """Record the split, so that a restart does not forget it, and report it."""
         replica = self._replica
 

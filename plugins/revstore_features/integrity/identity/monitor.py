@@ -19,8 +19,8 @@ from revstore.errors import StorageError
 from revstore_features.integrity.identity.copies import CopyCheck
 from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage import repair
-from revstore_member.replica.peers.standing import Standing
+from revstore_member.replica.damage.notes import Files
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.replica import Replica
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class IdentityMonitor(Component):
     def __init__(
         self,
         replica: Replica,
-        files: repair.Files,
+        files: Files,
         messenger: Messenger,
         process: int,
         *,
@@ -70,20 +70,20 @@ class IdentityMonitor(Component):
                     await self._copies.run_once()
                 # A copy must leave the original's peers alone.
                 if not (replica.may_be_copy or replica.installing or replica.stopped):
-                    await self._recovery.run_once(self.standing())
+                    await self._recovery.run_once(self.identity_status())
                 await self._messenger.sleep(pause_s)
         except StorageError as exc:
             replica.fail(exc)
 
-    def standing(self) -> Standing:
+    def identity_status(self) -> IdentityStatus:
         """Return the facts that this member reports for its peers' checks."""
         replica = self._replica
         record = replica.store.recoveries
         # A peer computes a recovery's age with our clock, so report only our own.
         own = tuple(
-            each for each in record.forcings if each.survivor == replica.member_id
+            each for each in record.forced if each.survivor == replica.member_id
         )
-        return Standing(
+        return IdentityStatus(
             process=self._process,
             may_be_copy=replica.may_be_copy,
             connected=frozenset(filter(replica.is_reachable, replica.member_ids)),

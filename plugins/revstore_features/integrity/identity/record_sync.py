@@ -26,14 +26,14 @@ from revstore_member.replica.replica import Replica
 def sync_records(replica: Replica, peers: Sequence[PeerStatus]) -> None:
     """Propose the merged record, unless this member and its peers all have it."""
     records = [
-        peer.standing.recoveries
+        peer.identity.recoveries
         for peer in peers
-        if peer.standing and peer.standing.recoveries
+        if peer.identity and peer.identity.recoveries
         if _is_in_our_cluster(replica, peer)
     ]
     # Peers report their records without the restores, which all members have anyway.
     records.append(replace(replica.store.recoveries, restores=()))
-    merged = reduce(Recoveries.with_forcings_of, records)
+    merged = reduce(Recoveries.merged_with, records)
     if any(record != merged for record in records):
         replica.recovery_record.share(merged)
 
@@ -49,5 +49,5 @@ def _is_in_our_cluster(replica: Replica, peer: PeerStatus) -> bool:
     # they have replayed their logs.
     if peer.find_recovery_without(replica.member_id) is not None:
         return False
-    recoveries = replica.store.recoveries.forcings
+    recoveries = replica.store.recoveries.forced
     return all(peer.member_id not in recovery.removed for recovery in recoveries)

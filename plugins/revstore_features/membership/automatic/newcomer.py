@@ -21,9 +21,8 @@ from revstore_features.membership.automatic.messages import (
     encode,
     own_urls,
 )
-from revstore_features.membership.automatic.surveyor import Surveyor
-from revstore_member.replica.damage import repair
-from revstore_member.replica.damage.repair import Contacts, Files
+from revstore_features.membership.automatic.poller import PeerPoller
+from revstore_member.replica.damage.notes import Contacts, Files, read_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
@@ -34,7 +33,7 @@ LOG = logs.get(__name__)
 
 def removed_identity(files: Files) -> Contacts | None:
     """Return the IDs of the directory's member, if it has been removed."""
-    return repair.read_note(files, layout.REMOVED, Contacts)
+    return read_note(files, layout.REMOVED, Contacts)
 
 
 def needs_identity(files: Files) -> bool:
@@ -78,7 +77,7 @@ class Newcomer(PeerHandler):
         # A directory that once had a member is not reported as empty. Its cluster
         # exists, so no process may create another.
         former = removed_identity(files)
-        former = former or repair.read_note(files, layout.CONTACTS, Contacts)
+        former = former or read_note(files, layout.CONTACTS, Contacts)
         self._own = Report(
             token=settings.cluster_token,
             urls=own_urls(settings),
@@ -88,26 +87,26 @@ class Newcomer(PeerHandler):
             cluster_id=former.cluster_id if former else 0,
         )
         query = Query(self._own.token, self._own.urls)
-        self._surveyor = Surveyor(settings, messenger, query)
+        self._poller = PeerPoller(settings, messenger, query)
 
     def on_question(self, question: bytes) -> bytes:
         """Respond to a peer's query, and include that peer in the next survey."""
         query = decode(question, Query)
         if query is None or query.token != self._own.token:
             return b""
-        self._surveyor.include(query.urls)
+        self._poller.include(query.urls)
         return encode(self._own)
 
     async def run(self) -> Found | JoinInfo:
         """Wait until the member can be opened. Raises: StorageError."""
         surveys: list[Survey] = []
         while True:
-            surveys.append(await self._surveyor.survey())
+            surveys.append(await self._poller.survey())
             del surveys[: -decision.EMPTY_SURVEYS]
             step = decision.decide_start(self._own, surveys, may_found=self._may_found)
             if not isinstance(step, Wait | Propose):
                 break
-            await self._surveyor.perform(step)
+            await self._poller.perform(step)
         if isinstance(step, Found):
             LOG.warn("all members are empty; creating a cluster")
         else:

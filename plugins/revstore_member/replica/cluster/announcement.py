@@ -9,9 +9,7 @@ from revstore.errors import OutdatedError
 from revstore.proto import membership_pb2
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore.types import ApplyResult
-from revstore_member.replica.damage.rebuild import (
-    check_log_not_lost,
-)
+from revstore_member.replica.damage.log_ids import check_log_not_lost
 from revstore_member.replica.replica import Replica
 from revstore_member.state.requests import Tag
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.interfaces.consensus import Message
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage.rebuild import REPLICATION_TYPES, matches_published
+from revstore_member.replica.damage.log_ids import matches_published
+from revstore_member.replica.damage.rebuild import REPLICATION_TYPES
 from revstore_member.replica.member_state import ApplyProgress
 from revstore_member.state.apply.cluster import ClusterState
 

@@ -25,7 +25,7 @@ from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.storage.flusher import Flusher
 from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.recoveries import (
-    add_forcings,
+    add_forced_recoveries,
     jump_target,
     make_request,
 )
@@ -66,7 +66,7 @@ class RecoveryRecord(Component):
 
     def share(self, other: Recoveries) -> None:
         """Add another record's forced recoveries to ours, and then to every member's."""
-        add_forcings(self._store, other)
+        add_forced_recoveries(self._store, other)
         self._must_share = True
         self.propose_if_due()
 

@@ -4,10 +4,10 @@ With its log, a member loses its term, its vote and the entries that it acknowle
 Others may still rely on those promises, so etcd requires a new member ID. Here the member
 keeps its ID, and starts with an empty *replacement log* (a *rebuild*).
 
-Every log has a *log ID*. A member *publishes* it through a log entry, along with its
-name, and sends it with its votes. Peers ignore the votes of any other log. A replacement
+Peers ignore the votes of a log whose ID they do not expect (``log_ids``). A replacement
 log is exempt, because a lagging peer may not know its ID. Instead, its member asks the
-leader to commit the *fence*, an entry that publishes the new ID, and follows these rules:
+leader to commit the *fence*, an entry that *publishes* the new ID in the member list
+(``rebuild_service``), and follows these rules:
 
 1. Until the fence is committed, the member acknowledges nothing. The fence is therefore
    on a quorum of other members, which voids every promise that this one has forgotten.
@@ -21,17 +21,16 @@ list shows whether it has been published. docs/design/repair.md has the full arg
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from struct import Struct
-
-from revstore import errors
 from revstore.common import logs
-from revstore.errors import ApiError, OutdatedError
+from revstore.errors import ApiError
 from revstore.interfaces.consensus import Consensus, Message, MessageType
-from revstore.interfaces.wal import Wal
-from revstore.proto import membership_pb2, rpc_pb2
-from revstore.types import ApplyResult, Entry, EntryType
-from revstore_member.replica.cluster.ids import is_replacement
+from revstore.types import ApplyResult
+from revstore_member.replica.damage.log_ids import is_rebuilding, make_publication
+from revstore_member.replica.damage.rebuild_service import (
+    FENCE,
+    UINT64,
+    make_disarm_request,
+)
 from revstore_member.replica.member_state import ApplyProgress, ConsensusView, Lifecycle
 from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
 from revstore_member.replica.peers.links import Connectivity
@@ -41,20 +40,11 @@ from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.flusher import Flusher
 from revstore_member.state.apply.alarms import Alarms
 from revstore_member.state.apply.cluster import ClusterState
-from revstore_member.state.apply.entries import FIELD_TAGS, decode
 from revstore_member.state.mvcc.store import Store
-from revstore_member.state.requests import OnResponse, Tag
+from revstore_member.state.requests import Tag
 
 LOG = logs.get(__name__)
 
-FENCE = "Fence"
-"""The peer call that asks the leader for the fence.
-
-The request is the new log's ID. The response is the leader's term, then an index at or
-after the fence.
-"""
-COPY = "Copy"
-"""The peer call that makes any member send a snapshot; see ``backend_copy``."""
 REPLICATION_TYPES = frozenset(
     {MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP}
 )
@@ -66,70 +56,8 @@ VOTE_TYPES = frozenset(
         MessageType.PRE_VOTE_RESP,
     }
 )
-READ_BYTES = 4 << 20
 WARN_TIMEOUTS = 30
 """Election timeouts without a fence between warnings."""
-UINT64 = Struct(">Q")
-Publication = membership_pb2.ClusterMemberAttrSetRequest
-"""The request with which a member publishes its name, client URLs and log ID."""
-
-
-def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
-    """Return False if a member is known to have had another log."""
-    if is_replacement(log_id):
-        return True  # Its member abstains by itself, until it may vote.
-    member = cluster.member(member_id)
-    # Members whose log predates log IDs publish 0.
-    return member is None or member.member_attributes.log_id in (0, log_id)
-
-
-def has_lost_log(cluster: ClusterState, message: Message) -> bool:
-    """Return whether a vote or vote request must be ignored."""
-    # In these messages, the field ``vote`` carries the sender's log ID.
-    if matches_published(cluster, message.sender, message.vote):
-        return False
-    LOG.warn("ignored vote from member that lost its log", member=f"{message.sender:x}")
-    return True
-
-
-def check_log_not_lost(cluster: ClusterState, member_id: int, log_id: int) -> None:
-    """Raise OutdatedError if this member has published a different log ID."""
-    if log_id and not matches_published(cluster, member_id, log_id):
-        raise OutdatedError(f"member {member_id:x} has lost its original log")
-
-
-def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
-    """Return whether the log replaces a damaged one and has not caught up yet."""
-    if not is_replacement(log_id):
-        return False
-    if (member := find_peer(cluster, member_id)) is not None:
-        return member.member_attributes.log_id != log_id
-    # A removed member may still be needed as a voter. Its removal follows the entry
-    # that published the ID, because only peers are sent entries or snapshots.
-    return not cluster.is_removed(member_id)
-
-
-def has_published(wal: Wal, applied: int, log_id: int) -> bool:
-    """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
-
-    The log has then caught up, even though the backend has not.
-    """
-    index = max(applied + 1, wal.first_index())
-    while index <= wal.last_index():
-        for entry in wal.read(index, wal.last_index() + 1, READ_BYTES):
-            index = entry.index + 1
-            if publishes(entry, log_id):
-                return True
-    return False
-
-
-def publishes(entry: Entry, log_id: int) -> bool:
-    """Return whether an entry publishes this log ID."""
-    prefix = FIELD_TAGS[Tag.CLUSTER_MEMBER_ATTR_SET]
-    if entry.type is not EntryType.NORMAL or not entry.data.startswith(prefix):
-        return False
-    request = Publication.FromString(decode(entry.data).request)
-    return request.member_attributes.log_id == log_id
 
 
 class Rebuild:
@@ -285,113 +213,3 @@ class Rebuild:
 
     def _end_call(self) -> None:
         self._is_calling = False
-
-
-class RebuildService:
-    """Serves the calls ``FENCE`` and ``COPY``."""
-
-    def __init__(
-        self,
-        *,
-        member_id: int,
-        cluster: ClusterState,
-        alarms: Alarms,
-        consensus: Consensus,
-        lifecycle: Lifecycle,
-        view: ConsensusView,
-        connectivity: Connectivity,
-        data_mismatch: Callable[[], str],
-        calls: PeerCalls,
-        proposer: Proposer,
-    ) -> None:
-        self._member_id = member_id
-        self._cluster = cluster
-        self._alarms = alarms
-        self._consensus = consensus
-        self._lifecycle = lifecycle
-        self._view = view
-        self._connectivity = connectivity
-        self._data_mismatch = data_mismatch
-        self._proposer = proposer
-        if consensus.capabilities.rebuild:
-            calls.serve(FENCE, self._serve)
-            calls.serve(COPY, self._serve_copy)
-
-    def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        """Send a snapshot of this member's backend, even as a follower."""
-        links = self._connectivity.links
-        if find_peer(self._cluster, sender) is None:
-            respond(errors.MEMBER_NOT_FOUND)
-        elif self._lifecycle.installing:
-            respond(errors.INSTALLING)
-        elif self._data_mismatch() or make_disarm_request(
-            self._alarms, self._member_id
-        ):
-            respond(errors.CORRUPT)  # This member's data differs from the others'.
-        elif links is None or not self._connectivity.is_reachable(sender):
-            respond(NOT_SENT)
-        else:
-            # The links replace this message with a transfer of the snapshot.
-            request = Message(
-                MessageType.SNAP, sender, self._member_id, self._view.term
-            )
-            links.send([request])
-            respond(b"")
-
-    def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        """Take the next step for a fence. Each applied proposal leads back here."""
-        log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
-        if not is_replacement(log_id):
-            respond(errors.bad_request("not the ID of a replacement log"))
-            return
-        member = self._cluster.member(sender)
-        if member is None:
-            respond(errors.MEMBER_NOT_FOUND)
-            return
-
-        def on_applied(result: ApplyResult | ApiError) -> None:
-            if isinstance(result, ApiError):
-                respond(result)
-            else:
-                self._serve(sender, body, respond)
-
-        disarm = make_disarm_request(self._alarms, sender)
-        if not self._view.is_leader:
-            respond(errors.NOT_LEADER)
-        elif member.member_attributes.log_id != log_id:
-            LOG.warn("a member is rebuilding its data", member=f"{sender:x}")
-            fence = make_publication(member, log_id)
-            tag = Tag.CLUSTER_MEMBER_ATTR_SET
-            self._proposer.propose_as_leader(tag, fence, on_applied)
-        elif disarm is not None:
-            # The data that the alarm is about is no longer in use.
-            self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
-        else:
-            # Forget what the lost log has acknowledged, and so send everything again.
-            self._consensus.report_new_log(sender)
-            respond(UINT64.pack(self._view.term) + UINT64.pack(self._view.commit))
-
-
-def find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
-    """Return a member, or a removed voter that joint consensus still needs."""
-    if (member := cluster.member(member_id)) is not None:
-        return member
-    return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)
-
-
-def make_disarm_request(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
-    """Return the request that clears a member's CORRUPT alarm, if it has one."""
-    if all(row.memberID != member for row in alarms.members(rpc_pb2.CORRUPT)):
-        return None
-    return rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="CORRUPT")
-
-
-def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
-    """Return the request that changes a member's log ID, and nothing else."""
-    request = Publication(
-        member_ID=member.ID,
-        member_attributes=member.member_attributes,
-        rules=Publication.UNCHANGED,
-    )
-    request.member_attributes.log_id = log_id
-    return request

@@ -23,10 +23,9 @@ on disk, so their limit holds across restarts. All I/O goes through ``Files`` an
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -34,7 +33,6 @@ from revstore.common import logs
 from revstore.common.damage import ADVICE
 from revstore.errors import (
     CorruptionError,
-    DivergedError,
     OutdatedError,
     RevstoreError,
     StorageError,
@@ -42,6 +40,19 @@ from revstore.errors import (
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
+from revstore_member.replica.damage import notes
+from revstore_member.replica.damage.backend_copy import BackendCopy
+from revstore_member.replica.damage.notes import (
+    Contacts,
+    Damage,
+    Files,
+    History,
+    Sizes,
+    encode_peers,
+    note_damage,
+    read_note,
+    try_note,
+)
 from revstore_member.replica.damage.repair_decision import (
     Ids,
     Source,
@@ -51,15 +62,11 @@ from revstore_member.replica.damage.repair_decision import (
     find_sources,
 )
 from revstore_member.replica.peers.peer_status import (
-    KnownMember,
     PeerStatus,
-    known_members,
 )
-from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup.layout import (
     CONTACTS,
-    DIVERGED,
     HISTORY,
     OUTDATED,
     OUTVOTED,
@@ -70,10 +77,6 @@ from revstore_member.state.apply.cluster import OUTDATED as OUTDATED_ROW
 from revstore_member.state.apply.entries import decode_metadata
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_member.state.mvcc.tables import CLUSTER, META
-
-if TYPE_CHECKING:
-    from revstore.interfaces.peers import PeerHandler
-    from revstore_member.replica.damage.backend_copy import BackendCopy
 
 LOG = logs.get(__name__)
 
@@ -86,74 +89,6 @@ timeout, so it could otherwise report a quorum that it has just lost."""
 REPAIRS_PERIOD_S = 600.0
 """A repair counts as recent for this long."""
 READ_BYTES = 4 << 20
-GROWTH = 1.5
-"""An engine needs this much more space while it is being filled than afterwards."""
-
-Damage = CorruptionError | OutdatedError
-T = TypeVar("T")
-
-
-class Contacts(msgspec.Struct, frozen=True):
-    """The note ``cluster.json``: a member's IDs, and the URLs of its peers.
-
-    It stands in for the member list, which is unreadable in a damaged or closed member.
-    """
-
-    member_id: int
-    cluster_id: int
-    peer_urls: tuple[str, ...]
-    peers: dict[int, tuple[str, ...]] = {}
-    """The same URLs by member ID. The note's first format lacks this field."""
-
-
-class History(msgspec.Struct, frozen=True):
-    """The note ``repairs.json``."""
-
-    times: tuple[float, ...] = ()
-    """The Unix times of the recent repairs."""
-    copy_bytes: int = 0
-    """The expected size of the data that the last repair fetches."""
-
-
-class Sizes(NamedTuple):
-    """Bytes by part of a data directory, which may be on different disks."""
-
-    snapshot: int = 0
-    backend: int = 0
-    log: int = 0
-    damaged: int = 0
-    """The files that the last repair has set aside."""
-
-
-class Files(Protocol):
-    """A member's data directory. Changes are durable, or raise StorageError."""
-
-    def read_note(self, name: str) -> bytes | None:
-        """Return a note's content: None if it is missing, empty if it is unreadable."""
-
-    def write_note(self, name: str, content: bytes | None) -> None:
-        """Replace a note, or remove it with None."""
-
-    def sizes(self) -> Sizes:
-        """Return the space that each part takes now."""
-
-    def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
-        """Return the free space that is lacking for the parts to grow by ``needs``.
-
-        Without ``keep_damaged``, the space of ``damaged`` counts as free.
-        """
-
-    def is_empty(self) -> bool:
-        """Return whether the directory has no member."""
-
-    def is_set_aside(self) -> bool:
-        """Return whether a repair has begun to move the log, and it has no successor."""
-
-    def set_aside(self, *, keep_log: bool) -> None:
-        """Move the backend, and optionally the log, to the subdirectory ``damaged``."""
-
-    def drop_damaged(self) -> None:
-        """Delete the subdirectory ``damaged``."""
 
 
 class Host(Protocol):
@@ -181,103 +116,6 @@ def peer_wait_s(settings: MemberSettings) -> float:
     return max(WAIT_MIN_S, WAIT_TIMEOUTS * settings.election_timeout_s)
 
 
-def encode_contacts(replica: Replica) -> bytes:
-    """Return the ``Contacts`` note of a running member."""
-    return encode_peers(replica.member_id, replica.cluster_id, known_members(replica))
-
-
-def encode_peers(
-    member_id: int, cluster_id: int, members: Iterable[KnownMember]
-) -> bytes:
-    """Return the ``Contacts`` note for a member list."""
-    peers = {
-        member.id: member.peer_urls for member in members if member.id != member_id
-    }
-    urls = tuple(url for urls in peers.values() for url in urls)
-    return msgspec.json.encode(Contacts(member_id, cluster_id, urls, peers))
-
-
-def connect_to_contacts(files: Files, replica: Replica, handler: PeerHandler) -> None:
-    """Connect a member that is being rebuilt to the peers in its ``Contacts``.
-
-    It has no member list yet. If it is removed meanwhile, no leader contacts it, so it
-    can find that out only by connecting and being rejected.
-    """
-    if replica.rebuild.active and (contacts := read_note(files, CONTACTS, Contacts)):
-        for member_id, urls in contacts.peers.items():
-            handler.on_introduced(member_id, urls)
-
-
-def read_note(files: Files, name: str, kind: type[T]) -> T | None:
-    """Return a JSON note, or None if it is missing or unreadable."""
-    with suppress(ValueError):
-        return msgspec.json.decode(files.read_note(name) or b"", type=kind)
-    return None
-
-
-def try_note(files: Files, name: str, content: bytes | None) -> None:
-    """Write a note, or remove it with None; a failure is only logged."""
-    try:
-        if content != files.read_note(name):
-            files.write_note(name, content)
-    except StorageError as exc:
-        LOG.warn("failed to write a file", error=f"{exc}")
-
-
-def note_damage(files: Files, damage: Damage, *, was_serving: bool) -> None:
-    """Record the damage that the next start could not find by itself."""
-    text = f"{damage}".encode(errors="replace")
-    if isinstance(damage, DivergedError):
-        try_note(files, DIVERGED, text)
-    elif isinstance(damage, OutdatedError):
-        try_note(files, OUTDATED, b"")  # An empty file fits on a full disk.
-    if was_serving:
-        # A start normally reads only a few rows. This makes it verify all of them.
-        try_note(files, SUSPECT, text)
-
-
-def find_restriction(files: Files, data_dir: Path) -> Damage | None:
-    """Return the error for a note that keeps the member from starting, if any."""
-    if (note := files.read_note(DIVERGED)) is not None:
-        reason = note.decode(errors="replace").strip()
-        return DivergedError(f"{data_dir / DIVERGED} records that {reason}")
-    if _has_old_outdated_mark(files) or files.read_note(OUTDATED) is not None:
-        return OutdatedError(f"data directory {data_dir} is outdated")
-    return None
-
-
-def lift_restrictions(files: Files) -> None:
-    """Remove the restrictions, for a new log or after ``--force-new-cluster``."""
-    for name in (OUTDATED, DIVERGED, OUTVOTED):
-        try_note(files, name, None)
-    if _has_old_outdated_mark(files):
-        try_note(files, SUSPECT, b"")
-
-
-def _has_old_outdated_mark(files: Files) -> bool:
-    """Read the earlier format of ``outdated``: the error's text in ``suspect``."""
-    return f"{OutdatedError('')}".encode() in (files.read_note(SUSPECT) or b"")
-
-
-def make_room(files: Files, is_received: bool) -> None:
-    """Delete the files that a repair has set aside, if the new data needs their space.
-
-    This is called before a snapshot is received, and again before it is installed. So a
-    repair needs room for only two of the three: old files, snapshot and new backend.
-    """
-    if not (sizes := files.sizes()).damaged:
-        return
-    history = read_note(files, HISTORY, History) or History()
-    data_bytes = max(history.copy_bytes or sizes.damaged, sizes.backend)
-    if is_received:
-        needs = Sizes(backend=int(GROWTH * data_bytes) - sizes.backend)
-    else:
-        needs = Sizes(snapshot=data_bytes)
-    if files.missing_bytes(needs, keep_damaged=True):
-        LOG.warn("deleting the damaged files, to make room for a snapshot")
-        files.drop_damaged()
-
-
 class Repair:
     """Makes the repairs of one process."""
 
@@ -294,21 +132,6 @@ class Repair:
         self._period_s = period_s
         self.count = 0
         """The repairs that this process has made."""
-
-    def before_start(self) -> Damage | None:
-        """Return the damage that is known without opening. Raises: StorageError."""
-        files = self._files
-        data_dir = self._settings.data_dir
-        if files.is_set_aside():
-            # Finish the move even if no repair follows, so that a salvage finds all
-            # files in one place.
-            files.set_aside(keep_log=False)
-            return CorruptionError(f"the repair of {data_dir} was interrupted")
-        if files.is_empty() or self._settings.force_new_cluster:
-            return None
-        if isinstance(damage := find_restriction(files, data_dir), DivergedError):
-            raise damage  # No repair: this may be the only copy of a write.
-        return damage
 
     async def run(self, damage: Damage, unsupported: str = "") -> Ids | None:
         """Replace the damaged files; the member must then be opened.
@@ -351,7 +174,7 @@ class Repair:
         self, damage: Damage, open_log: ExitStack
     ) -> BackendCopy | None:
         """Return None if the member needs a rebuild instead; see the table above."""
-        noted = find_restriction(self._files, self._settings.data_dir)
+        noted = notes.find_restriction(self._files, self._settings.data_dir)
         if isinstance(damage, OutdatedError) or isinstance(noted, OutdatedError):
             return None  # Row 1.
         try:
@@ -366,9 +189,6 @@ class Repair:
             # Row 3. Save that in a file, since the backend is about to be replaced.
             try_note(self._files, OUTDATED, b"")
             return None
-        # Every start loads this module, but few need a repair.
-        from revstore_member.replica.damage.backend_copy import BackendCopy
-
         return BackendCopy(wal, self._host.inbox, applied)
 
     async def _verify_log(self, wal: Wal) -> None:

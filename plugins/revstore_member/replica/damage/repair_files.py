@@ -27,11 +27,17 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
+from revstore.common import logs
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import make_durable, sync_directory
 from revstore.errors import ConfigError, StorageError
-from revstore_member.replica.damage import repair
-from revstore_member.replica.damage.repair import Contacts, Sizes
+from revstore_member.replica.damage.notes import (
+    Contacts,
+    Files,
+    History,
+    Sizes,
+    read_note,
+)
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout, open_marker
 from revstore_member.replica.startup.datadir import (
@@ -47,12 +53,16 @@ from revstore_member.replica.startup.datadir import (
 from revstore_member.replica.startup.manifest import DAMAGED, Manifest, read_manifest
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
 
+LOG = logs.get(__name__)
+
+GROWTH = 1.5
+"""An engine needs this much more space while it is being filled than afterwards."""
 MOVING = f"{DAMAGED}.tmp"
 ELSEWHERE = ".damaged"
 
 
 class RepairFiles:
-    """``repair.Files`` on a real disk."""
+    """``notes.Files`` on a real disk."""
 
     def __init__(
         self, path: Path, wal_dir: Path | None = None, backend: str = ""
@@ -70,7 +80,7 @@ class RepairFiles:
 
     def make_inbox(self) -> FileInbox:
         """Return the file for received snapshots, which may displace ``damaged``."""
-        return FileInbox(self._member / "snapshot.in", partial(repair.make_room, self))
+        return FileInbox(self._member / "snapshot.in", partial(make_room, self))
 
     def read_note(self, name: str) -> bytes | None:
         try:
@@ -174,9 +184,28 @@ class RepairFiles:
             raise StorageError(f"cannot {action} in {self._path}: {exc}") from exc
 
 
+def make_room(files: Files, is_received: bool) -> None:
+    """Delete the files that a repair has set aside, if the new data needs their space.
+
+    This is called before a snapshot is received, and again before it is installed. So a
+    repair needs room for only two of the three: old files, snapshot and new backend.
+    """
+    if not (sizes := files.sizes()).damaged:
+        return
+    history = read_note(files, layout.HISTORY, History) or History()
+    data_bytes = max(history.copy_bytes or sizes.damaged, sizes.backend)
+    if is_received:
+        needs = Sizes(backend=int(GROWTH * data_bytes) - sizes.backend)
+    else:
+        needs = Sizes(snapshot=data_bytes)
+    if files.missing_bytes(needs, keep_damaged=True):
+        LOG.warn("deleting the damaged files, to make room for a snapshot")
+        files.drop_damaged()
+
+
 def read_contacts(data_dir: Path) -> Contacts | None:
     """Return the saved IDs and peer URLs, or None if they are missing or unreadable."""
-    return repair.read_note(RepairFiles(data_dir), layout.CONTACTS, Contacts)
+    return read_note(RepairFiles(data_dir), layout.CONTACTS, Contacts)
 
 
 def replace_notes(data_dir: Path, source: Path | None) -> None:

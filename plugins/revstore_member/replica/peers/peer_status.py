@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 import msgspec
 from google.protobuf.message import DecodeError
 
-from revstore.interfaces.recoveries import Forcing
+from revstore.interfaces.recoveries import ForcedRecovery
 from revstore.proto import rpc_pb2
-from revstore_member.replica.peers.standing import Standing
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.replica import Replica
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     backend: str = ""
     backend_bytes: int = 0
     """The backend's name, and the size of its live data; unknown on etcd's protocol."""
-    standing: Standing | None = None
+    identity: IdentityStatus | None = msgspec.field(default=None, name="standing")
     """The facts for detecting copies and forced recoveries.
 
     None on etcd's protocol, and while the member is starting.
@@ -59,7 +59,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     @property
     def may_be_copy(self) -> bool:
         """True if the sender may run on a copy of another member's data directory."""
-        return self.standing is not None and self.standing.may_be_copy
+        return self.identity is not None and self.identity.may_be_copy
 
     def lists(self, member_id: int) -> bool:
         """Return whether the sender's member list has this member."""
@@ -67,11 +67,11 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
     def is_connected_to(self, member_id: int) -> bool:
         """Return whether the sender reports a connection to a process with this ID."""
-        return self.standing is not None and member_id in self.standing.connected
+        return self.identity is not None and member_id in self.identity.connected
 
-    def find_recovery_without(self, member_id: int) -> Forcing | None:
+    def find_recovery_without(self, member_id: int) -> ForcedRecovery | None:
         """Return the sender's ``--force-new-cluster`` that removed a member, if any."""
-        recoveries = self.standing.own_recoveries if self.standing else ()
+        recoveries = self.identity.own_recoveries if self.identity else ()
         return next((each for each in recoveries if member_id in each.removed), None)
 
     def find(self, peer_urls: Collection[str]) -> KnownMember | None:
@@ -104,7 +104,7 @@ def known_members(replica: Replica) -> tuple[KnownMember, ...]:
 
 
 def describe_status(
-    replica: Replica, standing: Standing | None = None
+    replica: Replica, identity: IdentityStatus | None = None
 ) -> PeerStatus | None:
     """Return this member's response, or None if it has stopped or its log is external."""
     if replica.stopped or replica.has_external_log:
@@ -120,7 +120,7 @@ def describe_status(
         frozenset({replica.member_id, *active} if replica.is_leader else ()),
         replica.settings.backend.name,
         replica.space.flushed_bytes,
-        standing,
+        identity,
     )
 
 

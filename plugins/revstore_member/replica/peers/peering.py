@@ -370,9 +370,9 @@ class Peering(PeerHandler, Links):
         """Return the member list to a member that wants to join, or our status."""
         replica = self._replica
         if question == peer_status.STATUS_REQUEST:
-            standings = (each.standing() for each in replica.components)
-            standing = next(filter(None, standings), None)
-            status = peer_status.describe_status(replica, standing)
+            identities = (each.identity_status() for each in replica.components)
+            identity = next(filter(None, identities), None)
+            status = peer_status.describe_status(replica, identity)
             return peer_status.encode_peer_status(status)
         if question != MEMBER_LIST_REQUEST:
             responses = (each.on_question(question) for each in replica.components)

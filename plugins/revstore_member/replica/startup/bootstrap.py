@@ -18,13 +18,11 @@ from revstore.interfaces.consensus import (
     Consensus,
     ConsensusStart,
 )
-from revstore.interfaces.recoveries import Forcing
+from revstore.interfaces.recoveries import ForcedRecovery
 from revstore.interfaces.wal import Wal
 from revstore.types import ConfState
 from revstore_member.replica.assembly import Parts
-from revstore_member.replica.damage.rebuild import (
-    is_rebuilding,
-)
+from revstore_member.replica.damage.log_ids import is_rebuilding
 from revstore_member.replica.external import cache
 from revstore_member.replica.mode import MANUAL, Mode
 from revstore_member.replica.replica import Replica
@@ -42,7 +40,7 @@ from revstore_member.replica.startup.conf_entries import (
     append_changes,
     draft_store,
     force_new_cluster,
-    record_forcing,
+    record_forced_recovery,
 )
 from revstore_member.replica.startup.old_notes import convert_notes
 from revstore_member.replica.startup.start import (
@@ -149,12 +147,14 @@ def open_replica(
         local_id, _ = entries.decode_metadata(wal.recovery().metadata)
         if storage.notes is not None:
             convert_notes(storage.notes, wal, store, local_id, unix_time)
-        forcing = Forcing(unix_time, survivor=local_id, is_chosen=start.is_force_chosen)
+        forced = ForcedRecovery(
+            unix_time, survivor=local_id, is_chosen=start.is_force_chosen
+        )
         if external is None:
-            state, cluster_id = _recover(settings, wal, store, initial, random, forcing)
+            state, cluster_id = _recover(settings, wal, store, initial, random, forced)
         else:
             if settings.force_new_cluster and start.is_force_chosen:
-                record_forcing(store, forcing)
+                record_forced_recovery(store, forced)
             state, cluster_id = cache.recover(settings, wal, store, random, external)
         name, options = settings.consensus.name, dict(settings.consensus.options)
         consensus = plugins.make_consensus(name, state, options)
@@ -209,7 +209,7 @@ def _recover(
     store: Store,
     initial: Members,
     random: Random,
-    forcing: Forcing,
+    forced: ForcedRecovery,
 ) -> tuple[ConsensusStart, int]:
     """Bootstrap or force the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
@@ -224,7 +224,7 @@ def _recover(
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
     if settings.force_new_cluster and wal.last_index():
-        hard_state = force_new_cluster(wal, store, settings.peer_urls, forcing)
+        hard_state = force_new_cluster(wal, store, settings.peer_urls, forced)
         # No peers are left to rely on entries that we acknowledged and then lost.
         ClusterState(store).set_outdated(False)
     if recovery.truncated_bytes:

@@ -16,12 +16,11 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
     encode_conf_change,
 )
-from revstore.interfaces.recoveries import Forcing, Recoveries
+from revstore.interfaces.recoveries import ForcedRecovery, Recoveries, log_end
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
 from revstore.types import ConfState, Entry, EntryType, HardState
 from revstore_member.replica.damage.scrubber import verify_rows
-from revstore_member.replica.peers.standing import log_end
 from revstore_member.state.apply.cluster import (
     ClusterState,
     decode_conf_change,
@@ -29,7 +28,7 @@ from revstore_member.state.apply.cluster import (
     promotion_context,
 )
 from revstore_member.state.apply.entries import RequestEncoder
-from revstore_member.state.apply.recoveries import add_forcings, make_request
+from revstore_member.state.apply.recoveries import add_forced_recoveries, make_request
 from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import Tag
@@ -66,7 +65,7 @@ def append_changes(
 
 
 def force_new_cluster(
-    wal: Wal, store: Store, peer_urls: Sequence[str], forcing: Forcing
+    wal: Wal, store: Store, peer_urls: Sequence[str], forced: ForcedRecovery
 ) -> HardState:
     """Remove all members but the survivor, and record that (``--force-new-cluster``).
 
@@ -78,7 +77,7 @@ def force_new_cluster(
         CorruptionError: a row is damaged; nothing was written.
     """
     state = wal.recovery().hard_state
-    local_id = forcing.survivor
+    local_id = forced.survivor
     draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
     changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
     if draft.is_removed(local_id):
@@ -112,27 +111,27 @@ def force_new_cluster(
         removed=len(peers),
         in_doubt_entries=wal.last_index() - max(state.commit, store.applied_index),
     )
-    if not (peers or forcing.is_chosen):  # A leftover flag on a member that is alone.
+    if not (peers or forced.is_chosen):  # A leftover flag on a member that is alone.
         return append_changes(wal, changes, state.term, state.vote)
-    forcing = replace(forcing, removed=frozenset(peers), log_end=log_end(wal))
-    entry = _record_entry(forcing)
+    forced = replace(forced, removed=frozenset(peers), log_end=log_end(wal))
+    entry = _record_entry(forced)
     state = append_changes(wal, [*changes, entry], state.term, state.vote)
-    record_forcing(store, forcing)
+    record_forced_recovery(store, forced)
     return state
 
 
-def record_forcing(store: Store, forcing: Forcing) -> None:
-    """Put a forcing into the survivor's own record. Raises: StorageError.
+def record_forced_recovery(store: Store, forced: ForcedRecovery) -> None:
+    """Put a forced recovery into the survivor's own record. Raises: StorageError.
 
     Its former peers and its archive need that before it has replayed its log.
     """
-    add_forcings(store, Recoveries(forcings=(forcing,)))
+    add_forced_recoveries(store, Recoveries(forced=(forced,)))
     store.flush(sync=True)
 
 
-def _record_entry(forcing: Forcing) -> bytes:
-    request = make_request(Recoveries(forcings=(forcing,)))
-    encoder = RequestEncoder(forcing.survivor ^ int(forcing.unix_time * 1e6))
+def _record_entry(forced: ForcedRecovery) -> bytes:
+    request = make_request(Recoveries(forced=(forced,)))
+    encoder = RequestEncoder(forced.survivor ^ int(forced.unix_time * 1e6))
     return encoder.encode(Tag.LEASE_CHECKPOINT, request.SerializeToString())
 
 

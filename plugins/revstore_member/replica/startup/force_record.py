@@ -12,7 +12,7 @@ from enum import StrEnum
 import msgspec
 
 from revstore.common.platform import boot_id
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, read_note, try_note
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
@@ -35,10 +35,10 @@ class FlagAge(StrEnum):
 class ForceRecord:
     """The flag's state at this start and at the last one."""
 
-    def __init__(self, files: repair.Files, is_given: bool, boot_id: str) -> None:
+    def __init__(self, files: Files, is_given: bool, boot_id: str) -> None:
         self._files = files
         self._record = FlagRecord(is_given, boot_id if is_given else "")
-        self._previous = repair.read_note(files, layout.FORCE_FLAG, FlagRecord)
+        self._previous = read_note(files, layout.FORCE_FLAG, FlagRecord)
 
     @classmethod
     def of(cls, settings: MemberSettings) -> ForceRecord:
@@ -72,4 +72,4 @@ class ForceRecord:
     def save(self) -> None:
         """Record this start's flag. Call this once the member is open."""
         note = msgspec.json.encode(self._record)
-        repair.try_note(self._files, layout.FORCE_FLAG, note)
+        try_note(self._files, layout.FORCE_FLAG, note)

@@ -34,7 +34,7 @@ module in parentheses owns the file::
 ``checksum_line`` has the format of the two files with a checksum line.
 
 A *note* is a small file with a fact about this directory. It lies outside the log and the
-backend, so it can be read when they are damaged. ``repair.Files`` reads and writes notes.
+backend, so it can be read when they are damaged. ``notes.Files`` reads and writes notes.
 Facts about the whole store are in its shared record, ``Recoveries``.
 """
 

@@ -9,7 +9,8 @@ from typing import NamedTuple
 from revstore.errors import OutdatedError
 from revstore.interfaces.external_log import LostEntriesError
 from revstore.plugin.manager import PluginManager
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage import notes
+from revstore_member.replica.damage.notes import lift_restrictions, try_note
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.mode import EMBEDDED, MANUAL, Mode
 from revstore_member.replica.replica import Replica
@@ -60,13 +61,13 @@ def open_member(
     )
     try:
         files = RepairFiles(directory.path, directory.wal_path, settings.backend.name)
-        restriction = repair.find_restriction(files, settings.data_dir)
+        restriction = notes.find_restriction(files, settings.data_dir)
         if restriction and not (directory.is_new or settings.force_new_cluster):
             raise restriction  # The member is known to lack entries.
         inbox = files.make_inbox()
         if directory.is_new:  # The notes on an earlier log's identity may be left.
             for name in (layout.DEPLOYMENT, layout.FORCINGS, layout.OUTLIVED):
-                repair.try_note(files, name, None)
+                try_note(files, name, None)
         has_log = (
             not directory.is_new
             and start.joining in (None, IDS_FROM_LOG)
@@ -88,7 +89,7 @@ def open_member(
         # Later, this could remove a note that the running member has just written.
         is_forced = settings.force_new_cluster and replica.wal.last_index()
         if directory.is_new or is_forced:
-            repair.lift_restrictions(files)
+            lift_restrictions(files)
         directory.complete()
     except BaseException:
         close_quietly(partial(close_member, member))

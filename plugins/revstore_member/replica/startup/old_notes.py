@@ -22,24 +22,24 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from revstore.interfaces.recoveries import Forcing, Recoveries
+from revstore.interfaces.recoveries import ForcedRecovery, Recoveries
 from revstore.interfaces.wal import Wal
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, read_note
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.conf_entries import logged_removals
-from revstore_member.state.apply.recoveries import add_forcings
+from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.store import Store
 
 ARCHIVE_RECEIPT = "member/archive.json"
 
 
 def convert_notes(
-    files: repair.Files, wal: Wal, store: Store, member_id: int, unix_time: float
+    files: Files, wal: Wal, store: Store, member_id: int, unix_time: float
 ) -> None:
     """Convert and remove the notes, if there are any. Raises: StorageError."""
-    noted = repair.read_note(files, layout.FORCINGS, tuple[Forcing, ...]) or ()
-    splits = repair.read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
-    receipt = repair.read_note(files, ARCHIVE_RECEIPT, dict[str, Any]) or {}
+    noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
+    splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
+    receipt = read_note(files, ARCHIVE_RECEIPT, dict[str, Any]) or {}
     was_chosen = receipt.pop("is_forced", False)
     if not (noted or splits or was_chosen):
         return
@@ -52,8 +52,8 @@ def convert_notes(
         if recovery.removed <= removed
     ]
     if was_chosen:
-        recoveries.append(Forcing(unix_time, survivor=member_id, is_chosen=True))
-    add_forcings(store, Recoveries(forcings=tuple(recoveries), splits=splits))
+        recoveries.append(ForcedRecovery(unix_time, survivor=member_id, is_chosen=True))
+    add_forced_recoveries(store, Recoveries(forced=tuple(recoveries), splits=splits))
     if not store.backend.capabilities.persistent:
         return  # With a backend in memory, the notes stay the only durable copy.
     store.flush(sync=True)  # A crash must not lose both the notes and the record.

@@ -49,7 +49,7 @@ from revstore_member.replica.member_state import ApplyProgress, ConsensusView, L
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.storage.snapshot_inbox import Inbox, Spool
-from revstore_member.state.apply.recoveries import add_forcings
+from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import META
@@ -506,6 +506,7 @@ class Snapshots:
         """Reload all state derived from the backend. Raises: StorageError."""
         known = self._store.recoveries
         self._store.reload()
-        add_forcings(self._store, known)  # The sender may not have kept the record.
+        # The sender may not have kept the record.
+        add_forced_recoveries(self._store, known)
         self._reload_state()
         LOG.info("applied snapshot", index=snapshot.meta.index)

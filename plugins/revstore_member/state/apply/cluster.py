@@ -10,7 +10,7 @@ Layout of the "cluster" keyspace:
     ``version``        the cluster version
     ``downgrade``      target version, while a downgrade is running
     ``outdated``       empty; the data is an old copy, or the log was lost
-    ``history``        the record of restores and forcings; see ``recoveries_row``
+    ``history``        the record of restores and recoveries; see ``recoveries_row``
 """
 
 from __future__ import annotations

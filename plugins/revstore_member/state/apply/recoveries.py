@@ -1,4 +1,4 @@
-"""Changes the store's record of restores and forcings.
+"""Changes the store's record of restores and forced recoveries.
 
 The members share it through lease checkpoints that name no lease, and have the additions
 in a field of our own. Such an entry changes nothing in etcd or in a release without the
@@ -43,7 +43,7 @@ def make_request(additions: Recoveries) -> LeaseCheckpointRequest:
 def apply_additions(store: Store, request: LeaseCheckpointRequest) -> None:
     """Apply an entry's additions. A repeated entry changes nothing."""
     additions = decode_recoveries(request.recoveries)
-    add_forcings(store, additions)
+    add_forced_recoveries(store, additions)
     for restore in additions.restores:
         is_due = restore.revision in (store.revision, ANY_REVISION)
         if is_due and restore.jumped_to > store.revision:
@@ -56,20 +56,20 @@ def jump(store: Store, revision: int, note: str = "") -> None:
     store.jump_to(revision)
 
 
-def add_forcings(store: Store, other: Recoveries) -> None:
-    """Add what another record says about forcings.
+def add_forced_recoveries(store: Store, other: Recoveries) -> None:
+    """Add what another record says about forced recoveries.
 
     That decides no entry's effect, so a member may also do it outside the log.
     """
-    merged = store.recoveries.with_forcings_of(other)
+    merged = store.recoveries.merged_with(other)
     if merged != store.recoveries:
         store.set_recoveries(merged)
 
 
 def record_restore(store: Store, note: str, *, is_exact: bool) -> None:
-    """Record the restore that has just filled a store, in place of the old forcings.
+    """Record the restore that has just filled a store, and drop its forced recoveries.
 
-    The new members can have the IDs of members that those forcings removed.
+    The new members can have the IDs of members that those recoveries removed.
     """
     store.set_recoveries(Recoveries(store.recoveries.restores))
     jumped_to = store.revision if is_exact else 0

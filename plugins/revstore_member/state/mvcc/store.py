@@ -103,7 +103,7 @@ class Store(Head):
             raise
         self.revision = state.revision
         self.recoveries = recoveries
-        """The record of restores and forcings. Other threads may read it."""
+        """The record of restores and forced recoveries. Other threads may read it."""
         self.skips = Skips.of(recoveries)
         self.applied_index = state.applied_index
         self.applied_term = state.applied_term

@@ -14,13 +14,14 @@ from revstore.proto import rpc_pb2
 from revstore_features.integrity.identity.copy_decision import RecordedFlags
 from revstore_features.integrity.identity.force_flag import ForceFlag
 from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Contacts
 from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import (
     KnownMember,
     PeerStatus,
     encode_peer_status,
 )
-from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.force_record import FlagRecord, ForceRecord
@@ -38,10 +39,12 @@ HISTORIES = {
 
 def status(member, *, linked=(), may_be_copy=False, **changes):
     members = tuple(KnownMember(each, (url,), True) for each, url in URLS.items())
-    standing = Standing(9, may_be_copy, frozenset(linked), 0.0, (), 0.0, frozenset())
+    identity = IdentityStatus(
+        9, may_be_copy, frozenset(linked), 0.0, (), 0.0, frozenset()
+    )
     whole = PeerStatus(member, CLUSTER, members, (tuple(URLS),), frozenset())
     return {
-        URLS[member]: encode_peer_status(replace(whole, standing=standing, **changes))
+        URLS[member]: encode_peer_status(replace(whole, identity=identity, **changes))
     }
 
 
@@ -118,7 +121,7 @@ class UsedFiles(RepairFiles):
 def prepare(path, history):
     others = (URLS[2], URLS[3])
     notes = {
-        layout.CONTACTS: repair.Contacts(OWN, CLUSTER, others),
+        layout.CONTACTS: Contacts(OWN, CLUSTER, others),
         layout.DEPLOYMENT: RecordedFlags("live", frozenset({URLS[OWN]})),
         layout.FORCE_FLAG: HISTORIES[history],
     }

@@ -10,7 +10,7 @@ from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as r
 from revstore_member.api import gate
 from revstore_member.api.inprocess import open_stream
-from revstore_member.replica.damage.rebuild import COPY
+from revstore_member.replica.damage.rebuild_service import COPY
 from revstore_member.replica.settings import PluginChoice
 from revstore_member.replica.startup.layout import OUTVOTED
 from tests.plugins.features.integrity.trial import (

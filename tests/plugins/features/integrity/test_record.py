@@ -7,9 +7,9 @@ from itertools import permutations
 import msgspec
 import pytest
 
-from revstore.interfaces.recoveries import Findings, Forcing, Recoveries, decide
+from revstore.interfaces.recoveries import Findings, ForcedRecovery, Recoveries, decide
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import PeerStatus
-from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.startup import layout
 from tests.support.members.virtual_cluster import VirtualCluster
 
@@ -40,27 +40,27 @@ def test_decision(findings, verdict):
 
 
 def test_records_merge_in_any_order():
-    """Members learn of forcings from entries, from peers and from notes."""
-    first, second = Forcing(1.0), Forcing(2.0, is_chosen=True)
+    """Members learn of forced recoveries from entries, from peers and from notes."""
+    first, second = ForcedRecovery(1.0), ForcedRecovery(2.0, is_chosen=True)
     parts = [
-        Recoveries(forcings=(second,)),
-        Recoveries(forcings=(first, second)),
+        Recoveries(forced=(second,)),
+        Recoveries(forced=(first, second)),
         Recoveries(splits=frozenset({3.0})),
     ]
     for a, b, c in permutations(parts):
-        merged = a.with_forcings_of(b).with_forcings_of(c).with_forcings_of(a)
+        merged = a.merged_with(b).merged_with(c).merged_with(a)
         assert merged == Recoveries((), (first, second), frozenset({3.0}))
 
 
 def test_status_of_a_peer_without_the_record():
-    """Its forcings lack the newer fields."""
+    """Its forced recoveries lack the newer fields."""
     forcing = {"unix_time": 1.0, "removed": [2], "log_end": [1, 1]}
     fields = {"process": 1, "may_be_copy": False, "linked": [], "unix_time": 2.0}
     fields |= {"forcings": [forcing], "majority_s": 0.0, "outlived": []}
     peer = PeerStatus(
-        1, 1, (), (), frozenset(), standing=msgspec.convert(fields, Standing)
+        1, 1, (), (), frozenset(), identity=msgspec.convert(fields, IdentityStatus)
     )
-    assert peer.find_recovery_without(2) == Forcing(1.0, frozenset({2}), (1, 1))
+    assert peer.find_recovery_without(2) == ForcedRecovery(1.0, frozenset({2}), (1, 1))
     assert peer.find_recovery_without(3) is None
 
 
@@ -89,8 +89,8 @@ def test_forcing_lasts_as_long_as_its_log(tmp_path, backend):
         member.start()
         if backend == "memory":
             member.settle()
-        (forcing,) = member.replica.store.recoveries.forcings
-        assert forcing.removed == {cluster["b"].id, cluster["c"].id}
+        (recovery,) = member.replica.store.recoveries.forced
+        assert recovery.removed == {cluster["b"].id, cluster["c"].id}
 
         put_back(member, tmp_path / "backup")
         member.start()
@@ -101,7 +101,7 @@ def test_forcing_lasts_as_long_as_its_log(tmp_path, backend):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_in_log", [True, False])
 def test_notes_are_converted_once(tmp_path, is_in_log):
-    """A forcing counts only if the log has its removals."""
+    """A forced recovery counts only if the log has its removals."""
     with VirtualCluster(tmp_path / "cluster", backend="lmdb") as cluster:
         member = forced_with_a_backup(cluster, tmp_path / "backup")
         member.close()
@@ -116,7 +116,7 @@ def test_notes_are_converted_once(tmp_path, is_in_log):
             member.start(unix_time=unix_time)
             record = member.replica.store.recoveries
             own = [
-                each.unix_time for each in record.forcings if each.survivor == member.id
+                each.unix_time for each in record.forced if each.survivor == member.id
             ]
             assert (5.0 in own, record.chosen_at, record.splits) == (
                 is_in_log,

@@ -7,7 +7,7 @@ from itertools import product
 
 from msgspec.structs import replace
 
-from revstore.interfaces.recoveries import Findings, Forcing, decide
+from revstore.interfaces.recoveries import Findings, ForcedRecovery, decide
 from revstore_features.integrity.agreement.check import needs_marker
 from revstore_features.integrity.identity.copy_decision import (
     CopyAction,
@@ -23,8 +23,8 @@ from revstore_features.integrity.identity.force_decision import (
     decide_force,
 )
 from revstore_features.integrity.identity.forced_recovery import classify_peer
+from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import KnownMember, PeerStatus
-from revstore_member.replica.peers.standing import Standing
 from revstore_member.replica.startup.force_record import FlagAge
 from tests.support.tables import first_match, switches
 
@@ -88,10 +88,12 @@ def test_copies():
 def test_kinds_of_peer():
     """``classify_peer``, for member 1."""
     for has_removed, lists_us, was_connected in switches(3):
-        recoveries = (Forcing(1.0, frozenset({1 if has_removed else 3})),)
-        identity = Standing(9, False, frozenset(), 2.0, recoveries, 0.0, frozenset())
+        recoveries = (ForcedRecovery(1.0, frozenset({1 if has_removed else 3})),)
+        identity = IdentityStatus(
+            9, False, frozenset(), 2.0, recoveries, 0.0, frozenset()
+        )
         members = (KnownMember(1 if lists_us else 2, (), True),)
-        peer = replace(PeerStatus(2, 7, members, (), frozenset()), standing=identity)
+        peer = replace(PeerStatus(2, 7, members, (), frozenset()), identity=identity)
         assert classify_peer(peer, 1, was_connected=was_connected).name == first_match(
             (has_removed, "SURVIVOR"),
             (lists_us, "MEMBER"),

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from revstore.proto import rpc_pb2
 from revstore.version import revstore_version
 from revstore_features.membership.automatic.admission import unlisted_urls
+from revstore_features.membership.automatic.agent import MembershipAgent
 from revstore_features.membership.automatic.messages import (
     Proposal,
     Query,
@@ -15,7 +16,6 @@ from revstore_features.membership.automatic.messages import (
     decode,
     encode,
 )
-from revstore_features.membership.automatic.resident import Resident
 from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
 from revstore_member.replica.peers.peering import Peering
 from revstore_member.server.old_releases import PROGRAM, serve_program
@@ -83,11 +83,13 @@ def test_proposals(cluster, protection, kind, urls, is_added):
         enable_auth(cluster["a"])
     settings = replace(leader.settings, initial_cluster=cluster.urls | {"b": (LISTED,)})
     verifies_peers = protection == "certificates"
-    resident = Resident(settings, Mock(), Mock(), leader, verifies_peers=verifies_peers)
+    agent = MembershipAgent(
+        settings, Mock(), Mock(), leader, verifies_peers=verifies_peers
+    )
     change = MemberChange(MemberChangeKind[kind], 7, urls, is_learner=True)
-    proposal = Proposal(change, resident.describe().seats)
+    proposal = Proposal(change, agent.describe().seats)
     question = encode(Query(settings.cluster_token, urls, proposal=proposal))
-    refusal = decode(resident.on_question(question), Report).refusal
+    refusal = decode(agent.on_question(question), Report).refusal
     cluster.advance(1.0)
     assert len(leader.members()) == 1 + is_added
     assert ("member add" in refusal) != is_added

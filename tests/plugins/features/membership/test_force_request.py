@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 import revstore
-from revstore_features.membership.automatic.forcing import ForceRequest
+from revstore_features.membership.automatic.force_once import ForceRequest
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.startup.layout import FORCE_FLAG, FORCED
 

@@ -16,8 +16,8 @@ import revstore
 from revstore.errors import ConfigError, LockedError
 from revstore.plugin.manager import PluginManager
 from revstore_commands.offline.check import check
-from revstore_member.replica.damage import repair
 from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.damage.notes import Contacts
 from revstore_member.replica.settings import PluginChoice
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.datadir import DataDir, has_data
@@ -147,7 +147,7 @@ def test_damaged_contacts_are_ignored(tmp_path: Path, content: bytes) -> None:
     """Unreadable contacts count as missing, and are replaced."""
     (tmp_path / layout.CONTACTS).write_bytes(content)
     assert files.read_contacts(tmp_path) is None
-    contacts = repair.Contacts(2**64 - 1, 2, ("http://b:2380",))
+    contacts = Contacts(2**64 - 1, 2, ("http://b:2380",))
     files.RepairFiles(tmp_path).write_note(
         layout.CONTACTS, msgspec.json.encode(contacts)
     )

@@ -17,6 +17,7 @@ from revstore.errors import (
 )
 from revstore_member.replica.damage import repair
 from revstore_member.replica.damage import repair_files as files
+from revstore_member.replica.damage.notes import Contacts, find_known_damage
 from revstore_member.replica.peers.peer_status import (
     describe_status,
     encode_peer_status,
@@ -55,7 +56,7 @@ def test_former_peers_are_not_asked(
     replica = member.replica
     member.close()
     if peer_urls is not None:
-        contacts = repair.Contacts(member.id, replica.cluster_id, peer_urls)
+        contacts = Contacts(member.id, replica.cluster_id, peer_urls)
         (member.path / layout.CONTACTS).write_bytes(msgspec.json.encode(contacts))
     for file in member.path.glob("member/wal/*.wal"):
         file.unlink()
@@ -105,7 +106,7 @@ def test_divergence_is_recorded_at_close(tmp_path: Path) -> None:
     asyncio.run(run())
     settings = MemberSettings(data_dir=tmp_path)
     with pytest.raises(DivergedError, match="entry 7 differs"):
-        repair.Repair(settings, files.RepairFiles.of(settings), None).before_start()
+        find_known_damage(files.RepairFiles.of(settings), settings)
 
 
 def test_outdated_log_is_recorded_at_once(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from revstore_features.membership.automatic.agent import MembershipAgent
 from revstore_features.membership.automatic.messages import (
     Proposal,
     Query,
@@ -11,7 +12,6 @@ from revstore_features.membership.automatic.messages import (
     decode,
     encode,
 )
-from revstore_features.membership.automatic.resident import Resident
 from revstore_member.state.requests import MemberChange, MemberChangeKind
 from tests.support.members.virtual_cluster import VirtualCluster
 
@@ -22,15 +22,15 @@ def test_two_removals_from_one_member_list(tmp_path):
     with VirtualCluster(tmp_path, count=5) as cluster:
         cluster.settle()
         leader = cluster.elect("a").replica
-        resident = Resident(leader.settings, Mock(), Mock(), leader)
-        seats = resident.describe().seats
+        agent = MembershipAgent(leader.settings, Mock(), Mock(), leader)
+        seats = agent.describe().seats
         token = leader.settings.cluster_token
         refusals = []
         for name in "de":
             cluster.advance(6.0)
             change = MemberChange(MemberChangeKind.REMOVE, cluster[name].id)
             question = encode(Query(token, proposal=Proposal(change, seats)))
-            refusals.append(decode(resident.on_question(question), Report).refusal)
+            refusals.append(decode(agent.on_question(question), Report).refusal)
         cluster.advance(1.0)
         assert refusals == ["", "the member list has changed"]
         assert leader.voter_ids() == {cluster[name].id for name in "abce"}

@@ -6,8 +6,8 @@ against two failures (docs/design/identity.md).
 A forced recovery, in a cluster of A, B and C:
 
 1. A loses contact with B and C. An operator restarts it with ``--force-new-cluster``.
-2. A removes B and C from its member list, and records that as a ``Forcing``. It now
-   accepts writes alone, under the same cluster ID. A is called the *survivor*.
+2. A removes B and C from its member list, and records that as a ``ForcedRecovery``. It
+   now accepts writes alone, under the same cluster ID. A is called the *survivor*.
 3. B and C can reach A again, ask for its status, and find the record.
 4. If they were down, they must not serve: together they are a majority of the old
    member list, and would accept writes that A never sees.
@@ -26,21 +26,10 @@ from __future__ import annotations
 
 import msgspec
 
-from revstore.interfaces.consensus import LogReader
-from revstore.interfaces.recoveries import Forcing, Recoveries
+from revstore.interfaces.recoveries import ForcedRecovery, Recoveries
 
 
-def log_end(log: LogReader) -> tuple[int, int]:
-    """Return the last entry's term and index. Raises: StorageError.
-
-    Compare two results as Raft compares logs in an election: the log with the greater
-    result has all committed entries of the other.
-    """
-    index = log.last_index()
-    return log.term(index) or 0, index
-
-
-class Standing(msgspec.Struct, frozen=True):
+class IdentityStatus(msgspec.Struct, frozen=True):
     """A running member's report on itself. Peers rely on the encoded field names."""
 
     process: int
@@ -63,10 +52,10 @@ class Standing(msgspec.Struct, frozen=True):
     unix_time: float
     """The member's current time.
 
-    A peer subtracts ``Forcing.unix_time`` to get the age of a recovery. Both times are
-    from the same clock, so the machines' clocks need not agree.
+    A peer subtracts ``ForcedRecovery.unix_time`` to get the age of a recovery. Both
+    times are from the same clock, so the machines' clocks need not agree.
     """
-    own_recoveries: tuple[Forcing, ...] = msgspec.field(name="forcings")
+    own_recoveries: tuple[ForcedRecovery, ...] = msgspec.field(name="forcings")
     """The forced recoveries in which this member was the survivor."""
     majority_s: float
     """The time for which this member has had a leader, apart from brief elections."""

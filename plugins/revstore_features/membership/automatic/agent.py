@@ -29,9 +29,9 @@ from revstore_features.membership.automatic.messages import (
     encode,
     own_urls,
 )
-from revstore_features.membership.automatic.surveyor import Surveyor
+from revstore_features.membership.automatic.poller import PeerPoller
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage import repair
+from revstore_member.replica.damage.notes import Files, encode_contacts, try_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
@@ -40,13 +40,13 @@ from revstore_member.replica.startup import layout
 LOG = logs.get(__name__)
 
 
-class Resident(Component):
+class MembershipAgent(Component):
     """Automatic membership for a running member."""
 
     def __init__(
         self,
         settings: MemberSettings,
-        files: repair.Files,
+        files: Files,
         messenger: Messenger,
         replica: Replica,
         would_restore_alone: Callable[[], Awaitable[bool]] | None = None,
@@ -61,7 +61,7 @@ class Resident(Component):
         self._may_promote = would_restore_alone is None
         self._changes = ChangeHandler(replica, verifies_peers=verifies_peers)
         query = Query(settings.cluster_token, own_urls(settings), replica.member_id)
-        self._surveyor = Surveyor(settings, messenger, query)
+        self._poller = PeerPoller(settings, messenger, query)
         replica.events.removal_completed.add(self._record_removal)
 
     def may_serve(self) -> bool:
@@ -98,7 +98,7 @@ class Resident(Component):
         replica = self._replica
         try:
             while not replica.stopped:
-                await self._surveyor.perform(await self._next_step())
+                await self._poller.perform(await self._next_step())
         except StorageError as exc:
             replica.fail(exc)
 
@@ -135,8 +135,8 @@ class Resident(Component):
 
     async def _survey_own_cluster(self, own: Report) -> Survey:
         """Survey the peers. Those of another cluster count as silent."""
-        self._surveyor.include(decision.named_urls(own))
-        survey = dict(await self._surveyor.survey())
+        self._poller.include(decision.named_urls(own))
+        survey = dict(await self._poller.survey())
         for url, report in survey.items():
             if report is None or report.cluster_id != own.cluster_id:
                 survey[url] = None
@@ -151,7 +151,7 @@ class Resident(Component):
         urls = [
             url for seat in own.seats if self._is_connected(seat) for url in seat.urls
         ]
-        reports = (await self._surveyor.ask(urls)).values()
+        reports = (await self._poller.ask(urls)).values()
         return [
             report
             for report in reports
@@ -182,7 +182,7 @@ class Resident(Component):
             away = [seat for seat in own.seats if not self._is_connected(seat)]
             urls = tuple(url for seat in away for url in seat.urls)
         if urls:
-            await self._surveyor.ask(urls)
+            await self._poller.ask(urls)
 
     def _is_connected(self, seat: Seat | None) -> bool:
         replica = self._replica
@@ -192,8 +192,8 @@ class Resident(Component):
 
     def _record_removal(self) -> None:
         """Mark the data directory, so that the next start joins as a new member."""
-        note = repair.encode_contacts(self._replica)
-        repair.try_note(self._files, layout.REMOVED, note)
+        note = encode_contacts(self._replica)
+        try_note(self._files, layout.REMOVED, note)
         LOG.warn(
             "the removal is complete; at its next start, this member joins as a new "
             "one if --initial-cluster lists it"

@@ -19,8 +19,8 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore_features.membership.automatic import decision
 from revstore_features.membership.automatic.messages import Query, own_urls
-from revstore_features.membership.automatic.surveyor import Surveyor
-from revstore_member.replica.damage import repair
+from revstore_features.membership.automatic.poller import PeerPoller
+from revstore_member.replica.damage.notes import Files, read_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
@@ -42,11 +42,11 @@ MEMBER_FILES = (
 class ForceRequest:
     """The flag's state in a data directory. The number 0 means that it is absent."""
 
-    def __init__(self, files: repair.Files, number: int) -> None:
+    def __init__(self, files: Files, number: int) -> None:
         self._files = files
         self._number = number
         self._is_recorded = False
-        used = repair.read_note(files, layout.FORCED, int)
+        used = read_note(files, layout.FORCED, int)
         if used is not None:
             self._is_recorded = number <= used
         # A damaged note may have held this very number.
@@ -72,7 +72,7 @@ class ForceRequest:
         self.is_pending = False
 
 
-def _has_run(files: repair.Files) -> bool:
+def _has_run(files: Files) -> bool:
     """Return whether the directory has data that a member has worked with."""
     has_notes = any(files.read_note(name) is not None for name in MEMBER_FILES)
     return has_notes and not files.is_empty()
@@ -81,12 +81,12 @@ def _has_run(files: repair.Files) -> bool:
 async def is_quorum_lost(settings: MemberSettings, messenger: Messenger) -> bool:
     """Return False if the cluster has recovered since the operator set the flag."""
     query = Query(settings.cluster_token, own_urls(settings))
-    surveyor = Surveyor(settings, messenger, query)
+    poller = PeerPoller(settings, messenger, query)
     for _ in range(LEADERLESS_SURVEYS):
-        if decision.has_leader(await surveyor.survey()):
+        if decision.has_leader(await poller.survey()):
             LOG.warn(
                 "ignoring --force-new-cluster-once, because the peers have a leader"
             )
             return False
-        await surveyor.pause()
+        await poller.pause()
     return True

@@ -32,14 +32,9 @@ PAUSE_TIMEOUTS = 0.5
 """Election timeouts between surveys."""
 REMINDER_S = 30.0
 """Interval at which an unchanged reason to wait is logged again."""
-DONE_SURVEYS = 4
-"""Consecutive surveys that must find nothing to remove. An unwanted process that is
-still joining would add itself again within that time."""
-ALL_EMPTY_SURVEYS = 2 * decision.EMPTY_SURVEYS
-"""Surveys after which empty members are not expected to create a cluster any more."""
 
 
-class Surveyor:
+class PeerPoller:
     """Queries the URLs in ``--initial-cluster``, and every other that it learns of."""
 
     def __init__(
@@ -98,33 +93,3 @@ class Surveyor:
             self.obstacle = obstacle
             self._remind_at = now + REMINDER_S
             LOG.warn("waiting for the cluster", reason=obstacle)
-
-
-async def remove_surplus(
-    settings: MemberSettings,
-    messenger: Messenger,
-    timeout_s: float,
-    *,
-    awaits_founding: bool = True,
-) -> str:
-    """Remove the members that ``--initial-cluster`` omits, one at a time.
-
-    Return the reason for giving up, or an empty string on success. If the members that
-    respond are all empty, wait for them to create a cluster only with
-    ``awaits_founding``.
-    """
-    surveyor = Surveyor(settings, messenger, Query(settings.cluster_token))
-    deadline = messenger.clock.now() + timeout_s
-    done_count = 0
-    empty_count = 0
-    while done_count < DONE_SURVEYS:
-        survey = await surveyor.survey()
-        step = decision.decide_removal(settings.initial_cluster, survey)
-        done_count = done_count + 1 if step is None else 0
-        empty_count = empty_count + 1 if decision.are_all_empty(survey) else 0
-        await surveyor.perform(step)
-        if empty_count >= ALL_EMPTY_SURVEYS and not awaits_founding:
-            return surveyor.obstacle
-        if step is not None and messenger.clock.now() >= deadline:
-            return surveyor.obstacle or "the leader has not made the change"
-    return ""

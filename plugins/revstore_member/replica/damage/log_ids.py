@@ -1,0 +1,108 @@
+"""Recognizes a member that has lost its log, by the log's ID.
+
+A member that comes back with an empty log has forgotten its vote and the entries that it
+acknowledged. If it voted, a leader without those entries could be elected.
+
+So every log gets an ID when it is created. A member *publishes* the ID through a log
+entry, along with its name, and sends it with its votes and vote requests. Peers ignore
+those that have another ID than the published one.
+
+The exception is a *replacement log*, which a repair creates, and whose ID shows that. A
+lagging peer may not know the new ID yet, so such a member restrains itself instead
+(``rebuild``).
+"""
+
+from __future__ import annotations
+
+from revstore.common import logs
+from revstore.errors import OutdatedError
+from revstore.interfaces.consensus import Message
+from revstore.interfaces.wal import Wal
+from revstore.proto import membership_pb2
+from revstore.types import Entry, EntryType
+from revstore_member.replica.cluster.ids import is_replacement
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.apply.entries import FIELD_TAGS, decode
+from revstore_member.state.requests import Tag
+
+LOG = logs.get(__name__)
+
+READ_BYTES = 4 << 20
+Publication = membership_pb2.ClusterMemberAttrSetRequest
+"""The request with which a member publishes its name, client URLs and log ID."""
+
+
+def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
+    """Return False if a member is known to have had another log."""
+    if is_replacement(log_id):
+        return True  # Its member abstains by itself, until it may vote.
+    member = cluster.member(member_id)
+    # Members whose log predates log IDs publish 0.
+    return member is None or member.member_attributes.log_id in (0, log_id)
+
+
+def has_lost_log(cluster: ClusterState, message: Message) -> bool:
+    """Return whether a vote or vote request must be ignored."""
+    # In these messages, the field ``vote`` carries the sender's log ID.
+    if matches_published(cluster, message.sender, message.vote):
+        return False
+    LOG.warn("ignored vote from member that lost its log", member=f"{message.sender:x}")
+    return True
+
+
+def check_log_not_lost(cluster: ClusterState, member_id: int, log_id: int) -> None:
+    """Raise OutdatedError if this member has published a different log ID."""
+    if log_id and not matches_published(cluster, member_id, log_id):
+        raise OutdatedError(f"member {member_id:x} has lost its original log")
+
+
+def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
+    """Return whether the log replaces a damaged one and has not caught up yet."""
+    if not is_replacement(log_id):
+        return False
+    if (member := find_peer(cluster, member_id)) is not None:
+        return member.member_attributes.log_id != log_id
+    # A removed member may still be needed as a voter. Its removal follows the entry
+    # that published the ID, because only peers are sent entries or snapshots.
+    return not cluster.is_removed(member_id)
+
+
+def has_published(wal: Wal, applied: int, log_id: int) -> bool:
+    """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
+
+    The log has then caught up, even though the backend has not.
+    """
+    index = max(applied + 1, wal.first_index())
+    while index <= wal.last_index():
+        for entry in wal.read(index, wal.last_index() + 1, READ_BYTES):
+            index = entry.index + 1
+            if publishes(entry, log_id):
+                return True
+    return False
+
+
+def publishes(entry: Entry, log_id: int) -> bool:
+    """Return whether an entry publishes this log ID."""
+    prefix = FIELD_TAGS[Tag.CLUSTER_MEMBER_ATTR_SET]
+    if entry.type is not EntryType.NORMAL or not entry.data.startswith(prefix):
+        return False
+    request = Publication.FromString(decode(entry.data).request)
+    return request.member_attributes.log_id == log_id
+
+
+def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
+    """Return the request that changes a member's log ID, and nothing else."""
+    request = Publication(
+        member_ID=member.ID,
+        member_attributes=member.member_attributes,
+        rules=Publication.UNCHANGED,
+    )
+    request.member_attributes.log_id = log_id
+    return request
+
+
+def find_peer(cluster: ClusterState, member_id: int) -> membership_pb2.Member | None:
+    """Return a member, or a removed voter that joint consensus still needs."""
+    if (member := cluster.member(member_id)) is not None:
+        return member
+    return next((voter for voter in cluster.leaving() if member_id == voter.ID), None)

@@ -1,0 +1,141 @@
+"""A healthy member's side of a peer's repair. It serves two calls.
+
+``COPY`` is from a peer whose backend is damaged, and makes any member send a snapshot.
+
+``FENCE`` is from a peer that has replaced its lost log with an empty one. It may take
+part again only once the leader has committed the *fence*, an entry that publishes the new
+log's ID (``rebuild`` has the reason). The leader takes the first step that applies, and
+starts over whenever a proposal has been applied:
+
+    finding                                  step
+    ---------------------------------------  ----------------------------------------
+    the caller is unknown, or we don't lead  refuse
+    the new log's ID is not published        propose the fence
+    the caller has a CORRUPT alarm           propose to clear it
+    otherwise                                reset its progress, and confirm the fence
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from struct import Struct
+
+from revstore import errors
+from revstore.common import logs
+from revstore.errors import ApiError
+from revstore.interfaces.consensus import Consensus, Message, MessageType
+from revstore.proto import rpc_pb2
+from revstore.types import ApplyResult
+from revstore_member.replica.cluster.ids import is_replacement
+from revstore_member.replica.damage.log_ids import find_peer, make_publication
+from revstore_member.replica.member_state import ConsensusView, Lifecycle
+from revstore_member.replica.peers.calls import NOT_SENT, PeerCalls
+from revstore_member.replica.peers.links import Connectivity
+from revstore_member.replica.serving.proposals import Proposer
+from revstore_member.state.apply.alarms import Alarms
+from revstore_member.state.apply.cluster import ClusterState
+from revstore_member.state.requests import OnResponse, Tag
+
+LOG = logs.get(__name__)
+
+FENCE = "Fence"
+"""The peer call that asks the leader for the fence.
+
+The request is the new log's ID. The response is the leader's term, then an index at or
+after the fence.
+"""
+COPY = "Copy"
+"""The peer call that makes any member send a snapshot; see ``backend_copy``."""
+UINT64 = Struct(">Q")
+
+
+class RebuildService:
+    """Serves the calls ``FENCE`` and ``COPY``."""
+
+    def __init__(
+        self,
+        *,
+        member_id: int,
+        cluster: ClusterState,
+        alarms: Alarms,
+        consensus: Consensus,
+        lifecycle: Lifecycle,
+        view: ConsensusView,
+        connectivity: Connectivity,
+        data_mismatch: Callable[[], str],
+        calls: PeerCalls,
+        proposer: Proposer,
+    ) -> None:
+        self._member_id = member_id
+        self._cluster = cluster
+        self._alarms = alarms
+        self._consensus = consensus
+        self._lifecycle = lifecycle
+        self._view = view
+        self._connectivity = connectivity
+        self._data_mismatch = data_mismatch
+        self._proposer = proposer
+        if consensus.capabilities.rebuild:
+            calls.serve(FENCE, self._serve)
+            calls.serve(COPY, self._serve_copy)
+
+    def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
+        """Send a snapshot of this member's backend, even as a follower."""
+        links = self._connectivity.links
+        if find_peer(self._cluster, sender) is None:
+            respond(errors.MEMBER_NOT_FOUND)
+        elif self._lifecycle.installing:
+            respond(errors.INSTALLING)
+        elif self._data_mismatch() or make_disarm_request(
+            self._alarms, self._member_id
+        ):
+            respond(errors.CORRUPT)  # This member's data differs from the others'.
+        elif links is None or not self._connectivity.is_reachable(sender):
+            respond(NOT_SENT)
+        else:
+            # The links replace this message with a transfer of the snapshot.
+            request = Message(
+                MessageType.SNAP, sender, self._member_id, self._view.term
+            )
+            links.send([request])
+            respond(b"")
+
+    def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
+        """Take the next step for a fence. Each applied proposal leads back here."""
+        log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
+        if not is_replacement(log_id):
+            respond(errors.bad_request("not the ID of a replacement log"))
+            return
+        member = self._cluster.member(sender)
+        if member is None:
+            respond(errors.MEMBER_NOT_FOUND)
+            return
+
+        def on_applied(result: ApplyResult | ApiError) -> None:
+            if isinstance(result, ApiError):
+                respond(result)
+            else:
+                self._serve(sender, body, respond)
+
+        disarm = make_disarm_request(self._alarms, sender)
+        if not self._view.is_leader:
+            respond(errors.NOT_LEADER)
+        elif member.member_attributes.log_id != log_id:
+            LOG.warn("a member is rebuilding its data", member=f"{sender:x}")
+            fence = make_publication(member, log_id)
+            tag = Tag.CLUSTER_MEMBER_ATTR_SET
+            self._proposer.propose_as_leader(tag, fence, on_applied)
+        elif disarm is not None:
+            # The data that the alarm is about is no longer in use.
+            self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
+        else:
+            # Forget what the lost log has acknowledged, and so send everything again.
+            self._consensus.report_new_log(sender)
+            respond(UINT64.pack(self._view.term) + UINT64.pack(self._view.commit))
+
+
+def make_disarm_request(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
+    """Return the request that clears a member's CORRUPT alarm, if it has one."""
+    if all(row.memberID != member for row in alarms.members(rpc_pb2.CORRUPT)):
+        return None
+    return rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="CORRUPT")
