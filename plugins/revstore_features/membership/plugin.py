@@ -36,7 +36,7 @@ def complete_config(config: ServerConfig) -> ServerConfig | None:
 
 @hookimpl
 def prepare_member(setup: Setup) -> Preparation | None:
-    if not setup.flags.get("auto-membership"):
+    if not setup.flags["auto-membership"]:
         return None
     from revstore_features.membership.startup import AutoOpening
 
@@ -45,7 +45,7 @@ def prepare_member(setup: Setup) -> Preparation | None:
 
 @hookimpl
 def attach_member(replica: Replica, setup: Setup) -> Sequence[Component]:
-    if not setup.flags.get("auto-membership"):
+    if not setup.flags["auto-membership"]:
         return []
     from revstore_features.membership.startup import make_agent
 

@@ -30,7 +30,7 @@ def add_settings() -> FeatureSettings:
 
 @hookimpl
 def attach_member(setup: Setup) -> Sequence[Component]:
-    if setup.flags.get("metrics") != "extensive":
+    if setup.flags["metrics"] != "extensive":
         return []
     from revstore_features.metrics.calls import CallLatencies
 

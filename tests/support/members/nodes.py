@@ -13,7 +13,7 @@ from revstore.types import ApplyResult
 from revstore_member.replica.peers.peering import PeerSettings
 from revstore_member.replica.settings import MemberSettings, PluginChoice
 from revstore_member.server.asyncio_shell import AsyncNode
-from revstore_member.server.config.flags import ServerConfig
+from revstore_member.server.config.load import load_config
 from revstore_member.server.hookspecs import Setup
 from revstore_member.server.opener import Opener
 from revstore_member.state.requests import Tag
@@ -32,7 +32,7 @@ def make_urls(*names: str) -> PeerUrls:
 
 def make_setup(settings: MemberSettings, peers: PeerSettings | None = None) -> Setup:
     """Return what a server with default flags would have, apart from these."""
-    return Setup(settings, peers=peers, flags=ServerConfig().flags())
+    return Setup(settings, peers=peers, flags=load_config({}, {}).config.flags())
 
 
 async def open_alone(settings: MemberSettings) -> AsyncNode:
