@@ -17,7 +17,7 @@ from revstore_bench.measure import Sample
 from revstore_bench.processes import timed_step
 from revstore_bench.results import Comparison
 from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import ETCD, SERVER, Subject
+from revstore_bench.subjects import ETCD, REVSTORE, SERVER, Subject
 from revstore_bench.tools import run_tool
 
 MEMBER_REMOVE = "/etcdserverpb.Cluster/MemberRemove"
@@ -98,7 +98,7 @@ class _Store:
         if subject.backend == ETCD:
             command = ["etcdutl", "snapshot", "restore"]
         else:
-            command = [*subject.program, "restore", *subject.flags()]
+            command = [*REVSTORE, "restore", *subject.flags()]
         command += [f"{self._backup}", f"--data-dir={self._cluster.directory}/restored"]
         return self._measure(partial(run_tool, command, self._leader))
 

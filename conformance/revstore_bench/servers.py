@@ -168,7 +168,7 @@ class BenchCluster:
         if subject.backend == ETCD:
             self._command = ["etcd", "--log-level=error", *flags]
         else:
-            self._command = [*subject.program, "serve", *subject.flags(), *flags]
+            self._command = [*REVSTORE, "serve", *subject.flags(), *flags]
         if tls:
             self.ca_file, key = self_signed_pair(directory, ["127.0.0.1"], 1)
             self._command += [f"--cert-file={self.ca_file}", f"--key-file={key}"]

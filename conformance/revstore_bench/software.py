@@ -28,7 +28,7 @@ from revstore.plugin.sources import (
 from revstore.version import revstore_version
 from revstore_bench.parts import CONSENSUS, ROLES, TRANSPORT, WAL, Part
 from revstore_bench.results import Software
-from revstore_bench.subjects import ETCD, LEVELS, RAW, REVSTORE, Subject
+from revstore_bench.subjects import ETCD, LEVELS, RAW, Subject
 from revstore_member.server.config.flags import ServerConfig
 
 BACKEND: Kind = "backend"
@@ -39,13 +39,13 @@ ROLES_BY_MEMBERS = {0: [WAL], 1: [WAL, CONSENSUS, TRANSPORT]}
 
 
 def describe(subject: Subject, level: str) -> list[Software]:
-    """Return a subject's plugins; none if it is another program or library."""
+    """Return a subject's plugins; none if it is another library."""
     if subject.backend == ETCD:
         return [Software(ENGINE, ETCD, _etcd_version())]
     if subject.backend in RAW:
         return [Software(ENGINE, subject.backend, _raw_engine(subject.backend))]
-    # Some suites measure another release, or a library that is no plugin.
-    if subject.program != REVSTORE or not _source(subject.backend):
+    # Some suites measure a library that is no plugin.
+    if not _source(subject.backend):
         return []
     if name := _flag(subject, BACKEND):
         subject = replace(subject, backend=name, options={})

@@ -50,8 +50,6 @@ class Subject(msgspec.Struct, frozen=True):
     extra_flags: tuple[str, ...] = ()
     delays: dict[str, float] = {}
     """Artificial slowdown per operation kind, as a fraction of its duration."""
-    program: tuple[str, ...] = REVSTORE
-    """The command that has the ``serve`` subcommand."""
     parts: dict[str, Part] = {}
     """The other plugins that were chosen, by their role."""
 
