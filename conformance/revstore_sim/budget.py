@@ -74,7 +74,9 @@ class FaultBudget:
     def _applied_voters(self, healthy: list[Node]) -> list[Voters]:
         """Return the newest voters that a healthy one cannot forget, and later ones."""
         memberships, ids = self._seen.memberships, self._newest().voters
-        durable = [n.replica.store.durable_index for n in healthy if n.member_id in ids]
+        durable = [
+            n.replica.store.flushes.durable_index for n in healthy if n.member_id in ids
+        ]
         known = max(durable, default=0)
         first = max((index for index in memberships if index <= known), default=0)
         return [
@@ -105,7 +107,7 @@ def _changed(voters: Voters, change: ConfChange) -> Voters:
 
 
 def _can_supply(source: Node, victims: Iterable[Node]) -> bool:
-    durable = source.replica.store.durable_index
+    durable = source.replica.store.flushes.durable_index
     return all(
         0 < victim.announced_at <= durable and victim.wal.first_index() <= durable
         for victim in victims

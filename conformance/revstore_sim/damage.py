@@ -214,7 +214,7 @@ class Damages(Actor):
         commit = min(status.commit, max(matches, default=0))  # 0 if it was removed.
         if leader is node or commit <= last_index:
             return
-        keeps_backend = node.replica.store.durable_index > last_index
+        keeps_backend = node.replica.store.flushes.durable_index > last_index
         node.crash(power=True)
         node.observations.forget(node.name, node.member_id)
         disk.replace_log(log)
@@ -232,7 +232,7 @@ class Damages(Actor):
             [Message(MessageType.HEARTBEAT, *ids, status.term, commit=commit)]
         )
         replica.cluster.set_outdated(True)  # As ``close_member`` does.
-        replica.store.flush(sync=True)
+        replica.store.flushes.flush(sync=True)
         node.has_old_log = node.knows_old_log = True
         if not node.maybe_repair(replica.damage):
             self.world.fail("vote restrictions", f"{node.name} runs on an old copy")

@@ -20,7 +20,7 @@ def check_members_agree(world: World, members: Sequence[Node]) -> None:
 
     def state(node: Node) -> dict[str, object]:
         store, keyspaces = node.replica.store, (CLUSTER, LEASE, LEASE_KEY, ALARM)
-        return {"hash": store.hash_kv(), **{k: store.system_scan(k) for k in keyspaces}}
+        return {"hash": store.hash_kv(), **{k: store.system.scan(k) for k in keyspaces}}
 
     expected = state(members[0])
     for node in members[1:]:

@@ -31,16 +31,17 @@ from revstore_member.state.apply.cluster import CONF, ClusterState
 from revstore_member.state.lease.clock import LeaseClock
 from revstore_member.state.lease.lessor import Lessor
 from revstore_member.state.mvcc.bulk import refill
+from revstore_member.state.mvcc.flushes import Flushes
 from revstore_member.state.mvcc.rows.meta_row import (
     STATE_KEY,
     decode_state,
     encode_state,
 )
-from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import CLUSTER, KEYSPACES, META
 from revstore_member.state.mvcc.writes.flush import FlushJob
 from revstore_member.state.requests import OnFinished, OnResponse, Tag
 from revstore_member.state.snapshot.install import Installation
+from revstore_member.state.watch.encode import NO_WATCH_ID, id_field
 from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.watcher import Watcher
 from revstore_net import deadlines
@@ -226,16 +227,16 @@ def log_without_sync() -> Sequence[Patch]:
 @mutant()
 def purges_too_much() -> Sequence[Patch]:
     """Unsynced flushes count as durable, so log entries are purged too early."""
-    begin, original = Store.begin_flush, Store.end_flush
+    original_begin, original_end = Flushes.begin, Flushes.end
 
-    def begin_flush(self: Store, sync: bool = False) -> FlushJob | None:
-        return begin(self, False)
+    def begin(self: Flushes, sync: bool = False) -> FlushJob | None:
+        return original_begin(self, False)
 
-    def end_flush(self: Store, job: FlushJob) -> None:
-        original(self, job)
+    def end(self: Flushes, job: FlushJob) -> None:
+        original_end(self, job)
         self.durable_index = job.state.applied_index
 
-    return [(Store, "begin_flush", begin_flush), (Store, "end_flush", end_flush)]
+    return [(Flushes, "begin", begin), (Flushes, "end", end)]
 
 
 # ----- reads
@@ -474,7 +475,7 @@ def progress_too_early() -> Sequence[Patch]:
     def report(self: WatchHub) -> None:
         for stream in list(self._progress):
             del self._progress[stream]
-            stream.send_progress(-1, self.store.revision)
+            stream.send_if_open(self.store.revision, id_field(NO_WATCH_ID))
 
     return [(WatchHub, "_report_progress", report)]
 

@@ -343,7 +343,7 @@ class Node(Machine):
         replica = self.replica
         if not replica.rebuild.active:
             self.rebuilt_at = self.rebuilt_at or replica.applied
-            if replica.store.durable_index >= self.rebuilt_at:
+            if replica.store.flushes.durable_index >= self.rebuilt_at:
                 self.is_rebuilding = False
                 self.world.counters["members rebuilt"] += 1
 

@@ -135,7 +135,7 @@ def test_full_member_starts(tmp_path, has_alarm):
         with closing(open_backend("rocksdb", path)) as backend:
             store = Store(backend)
             Alarms(store).apply(AlarmRequest(action="ACTIVATE", alarm="NOSPACE"))
-            store.flush()
+            store.flushes.flush()
     start(tmp_path, 2_500_000 if has_alarm else 900_000)
 
 

@@ -68,7 +68,7 @@ def get_kv(store: Store, key: bytes, revision: int = 0) -> KeyValue:
 
 
 def add_lease(store: Store, lease: int) -> ApplyResult:
-    store.system_put(LEASE, lease_key_prefix(lease), b"granted")
+    store.system.put(LEASE, lease_key_prefix(lease), b"granted")
     return ApplyResult(store.revision, b"")
 
 
@@ -83,12 +83,12 @@ def finish_compaction(store: Store, flush: bool = True) -> None:
     while store.compaction_pending():
         assert next(steps) < 10_000, "the compaction is stuck"
         if not store.compaction_step():
-            store.flush()
+            store.flushes.flush()
     if flush:
-        store.flush()
+        store.flushes.flush()
 
 
 def hash_all(store: Store) -> int:
     """Flush a store and return its Maintenance.Hash."""
-    store.flush()
+    store.flushes.flush()
     return finish(hash_rows(store.backend.snapshot()))

@@ -168,7 +168,7 @@ class MemberBuilder:
             if read_applied_index(backend):
                 raise in_use_error("backend", choice.name)
             store = load(backend)
-            store.flush(sync=True)
+            store.flushes.flush(sync=True)
             conf = ClusterState(store).conf_state() or ConfState()
             store.close()
             if not backend.capabilities.persistent:

@@ -47,8 +47,8 @@ def defragment(
         store = Store(backend, StoreOptions(compaction_hashes=False))
         while store.compaction_pending():
             if not store.compaction_step():
-                store.flush()
-        store.flush()
+                store.flushes.flush()
+        store.flushes.flush()
         store.close()
         for _ in backend.compact():
             pass

@@ -69,10 +69,10 @@ def _freeze(store: Store, requests: Iterable[bytes]) -> Store:
         apply_entry(machine, data)
     AuthState(store).set_enabled(False)
     for keyspace in (tables.ALARM, tables.CLUSTER):
-        for key, _ in list(store.system_scan(keyspace)):
-            store.system_delete(keyspace, key)
-    for key, row in list(store.system_scan(tables.LEASE)):
+        for key, _ in list(store.system.scan(keyspace)):
+            store.system.delete(keyspace, key)
+    for key, row in list(store.system.scan(tables.LEASE)):
         lease = Lease.FromString(row)
         lease.RemainingTTL = FOREVER_S
-        store.system_put(tables.LEASE, key, lease.SerializeToString())
+        store.system.put(tables.LEASE, key, lease.SerializeToString())
     return store

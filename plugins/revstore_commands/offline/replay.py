@@ -71,11 +71,11 @@ def apply_entry(machine: StateMachine, data: bytes) -> int:
     machine.apply_entry(data)
     store.drain_events()
     # The clock stands still, so only the amount of data makes a flush due.
-    if store.needs_flush(0.0) or store.overloaded():
-        store.flush(sync=False)
+    if store.flushes.is_due(0.0) or store.flushes.overloaded():
+        store.flushes.flush(sync=False)
     while store.compaction_pending():
-        if not store.compaction_step() or store.needs_flush(0.0):
-            store.flush(sync=False)
+        if not store.compaction_step() or store.flushes.is_due(0.0):
+            store.flushes.flush(sync=False)
     return store.revision
 
 
@@ -130,14 +130,14 @@ class ScratchStore(Replayer, Closing):
 
     def hashes(self) -> StateHashes:
         store = self._machine.store
-        store.flush(sync=False)
+        store.flushes.flush(sync=False)
         with store.backend.snapshot() as snapshot:
             return finish(hash_state(snapshot))
 
     def save(self, file: Path) -> None:
         """Write the state as a backup file. Raises: StorageError."""
         store = self._machine.store
-        store.flush(sync=False)
+        store.flushes.flush(sync=False)
         with store.backend.snapshot() as snapshot:
             for _ in save_steps(snapshot, file):
                 pass

@@ -64,7 +64,7 @@ def restore_to_external_log(
             # need to agree.
             jump(store, jump_target(store.revision, time()), note)
         store.set_applied(1, BOOTSTRAP_TERM)
-        store.flush(sync=True)
+        store.flushes.flush(sync=True)
         with backend.snapshot() as reader:
             if not log.create(cluster_id, log_snapshot(reader, cluster_id)):
                 raise ConfigError(exists)

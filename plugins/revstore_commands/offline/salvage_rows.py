@@ -139,4 +139,4 @@ def _load_system_rows(
             losses.append(f"lease {lease:x} is lost; it now has {LOST_LEASE_TTL_S} s")
     for keyspace, rows in system.items():
         for key, row in rows.items():
-            store.system_put(keyspace, key, row)
+            store.system.put(keyspace, key, row)

@@ -41,6 +41,7 @@ from revstore_features.activity.slow_log import SlowLog
 from revstore_member.replica.components import Component
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
+from revstore_member.state.watch.stream import WatchStream
 from revstore_member.state.watch.watcher import Watcher, WatcherState
 
 if TYPE_CHECKING:
@@ -183,22 +184,24 @@ class Activity(Component):
             window.add(call, ranges, weight)
 
     def _lagging_watchers(self, limit: int) -> list[LaggingWatcher]:
-        found: list[tuple[Watcher, int]] = []
+        found: list[tuple[Watcher, WatchStream, int]] = []
         for watch in [each for each in self._replica.client_watches if each.unsynced]:
             if lagging := [w for w in watch.watchers.values() if w.state in _LAGGING]:
                 last = min(lagging, key=lambda w: w.next_revision)
-                found.append((last, len(lagging)))
+                found.append((last, watch, len(lagging)))
         worst = nlargest(limit, found, key=lambda item: -item[0].next_revision)
         return [self._describe_watcher(*item) for item in worst]
 
-    def _describe_watcher(self, watcher: Watcher, count: int) -> LaggingWatcher:
-        stream = self._replica.client_watches[watcher.stream]
+    def _describe_watcher(
+        self, watcher: Watcher, watch: WatchStream, count: int
+    ) -> LaggingWatcher:
+        stream = self._replica.client_watches[watch]
         key, end = watcher.spec.key, watcher.spec.end
         return LaggingWatcher(
             **key_range(key, b"\0" if end is None else end).fields(),
             user=user_name(self._replica.auth, stream.metadata()),
             address=show_name(stream.peer()),
-            state="not reading" if watcher.stream.blocked else "catching up",
+            state="not reading" if watch.blocked else "catching up",
             revisions_behind=self._replica.store.revision + 1 - watcher.next_revision,
             watchers=count,
         )

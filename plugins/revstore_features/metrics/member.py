@@ -158,7 +158,9 @@ def _disk(replica: Replica) -> Iterator[Family]:
     yield gauge("etcd_mvcc_db_total_size_in_bytes", "Backend size.", store.size_bytes)
     yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Live data size.", in_use)
     yield gauge(
-        "revstore_backend_unflushed_bytes", "Unflushed data.", store.unflushed_bytes()
+        "revstore_backend_unflushed_bytes",
+        "Unflushed data.",
+        store.flushes.unflushed_bytes(),
     )
     entries = wal.last_index() - wal.first_index() + 1
     yield gauge("revstore_wal_entries", "Entries in the WAL.", entries)

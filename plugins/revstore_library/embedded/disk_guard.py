@@ -54,7 +54,7 @@ class DiskGuard:
     def _check_room(self, size: int) -> ApiError | None:
         if self._room_bytes is None:
             self._room_bytes = self._measure_room()
-        growth = FLUSH_GROWTH * (self._replica.store.unflushed_bytes() + size)
+        growth = FLUSH_GROWTH * (self._replica.store.flushes.unflushed_bytes() + size)
         return None if growth <= self._room_bytes else errors.DISK_FULL
 
     def _merge_if_useful(self) -> None:

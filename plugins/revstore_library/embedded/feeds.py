@@ -63,7 +63,7 @@ class WatchFeed:
         """The watcher; the watch ends when it is garbage collected."""
 
     def open(self, replica: Replica, promise: Promise) -> None:
-        stream = replica.hub.open_stream(self)
+        stream = WatchStream(replica.hub, self)
         stream.create(self._request)
         self._stream = stream
         self.start_revision = replica.store.revision

@@ -74,7 +74,7 @@ class WatchHandler(StreamHandler):
         self._replica = replica
         self._stream = stream
         self._unread = 0
-        self._watch = replica.hub.open_stream(StreamSink(replica, stream))
+        self._watch = WatchStream(replica.hub, StreamSink(replica, stream))
         replica.client_watches[self._watch] = stream
         self._access = StreamAccess(replica, stream)
         self._checked: UserPermissions | None = None

@@ -185,15 +185,22 @@ class _DumpView:
     """The part of ``StoreView`` that ``system_buckets`` uses."""
 
     def __init__(self, dump: DumpFile) -> None:
-        self._dump = dump
-        row = self.system_get(META, STATE_KEY)
+        self.system = _DumpTables(dump)
+        row = self.system.get(META, STATE_KEY)
         self.state = StoreState() if row is None else decode_state(row)
         self.applied_index = self.state.applied_index
 
-    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
-        return dict(self.system_scan(keyspace, key, key + b"\x00")).get(key)
 
-    def system_scan(
+class _DumpTables:
+    """The reads of ``SystemTables``."""
+
+    def __init__(self, dump: DumpFile) -> None:
+        self._dump = dump
+
+    def get(self, keyspace: str, key: bytes) -> bytes | None:
+        return dict(self.scan(keyspace, key, key + b"\x00")).get(key)
+
+    def scan(
         self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
     ) -> list[Pair]:
         return [

@@ -73,7 +73,7 @@ class FingerprintLoader:
         for keyspace in SYSTEM_KEYSPACES:
             self._hash.update(keyspace.encode())
             # Of the cluster's rows there is only the record, which members need not share.
-            rows = store.system_scan(keyspace) if keyspace != CLUSTER else ()
+            rows = store.system.scan(keyspace) if keyspace != CLUSTER else ()
             for key, row in rows:
                 self._hash.update(b"%d %d %b%b" % (len(key), len(row), key, row))
         return store

@@ -121,9 +121,9 @@ def load_system_rows(database: Database, store: Store) -> None:
     try:
         for count, (_, row) in enumerate(_rows(database, schema.LEASES), start=1):
             lease = Lease.FromString(row)
-            store.system_put(LEASE, lease_key_prefix(lease.ID), row)
+            store.system.put(LEASE, lease_key_prefix(lease.ID), row)
             if count % _FLUSH_ROWS == 0:
-                store.flush(sync=False)
+                store.flushes.flush(sync=False)
         alarms = Alarms(store)
         for key, _ in _rows(database, schema.ALARM):
             alarm = rpc_pb2.AlarmMember.FromString(key)

@@ -63,7 +63,7 @@ def system_buckets(view: StoreView) -> dict[bytes, list[Pair]]:
         META: _meta(view.state, cluster.conf_state()),
         LEASES: (
             (_uint64(decode_lease_prefix(key)), row)
-            for key, row in view.system_scan(LEASE)
+            for key, row in view.system.scan(LEASE)
         ),
         ALARM: ((alarm.SerializeToString(), b"") for alarm in Alarms(rows).members()),
         AUTH: [(ENABLED, bytes((auth.enabled,))), (REVISION, _uint64(auth.revision))],
@@ -101,7 +101,7 @@ def _meta(state: StoreState, conf: ConfState | None) -> list[Pair]:
 
 
 def _recoveries(view: StoreView) -> list[Pair]:
-    row = view.system_get(tables.CLUSTER, RECOVERIES_KEY)
+    row = view.system.get(tables.CLUSTER, RECOVERIES_KEY)
     return [] if row is None else [(RECOVERIES, row)]
 
 

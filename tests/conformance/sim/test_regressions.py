@@ -201,10 +201,10 @@ def test_rejection_waits_for_durable_removal(sim: StableCluster) -> None:
     while not leader.cluster.is_removed(follower.member_id):
         sim.run_for(0.001)
     gate = Peering(leader)
-    assert leader.store.durable_index < leader.store.applied_index
+    assert leader.store.flushes.durable_index < leader.store.applied_index
     assert gate.admit(follower.member_id) == ""
     sim.run_for(1.0)
-    assert leader.store.durable_index == leader.store.applied_index
+    assert leader.store.flushes.durable_index == leader.store.applied_index
     assert gate.admit(follower.member_id) == REMOVED
 
 
@@ -214,7 +214,7 @@ def test_membership_change_survives_a_power_failure(sim: StableCluster) -> None:
     sim.run_for(0.4)
     for node in sim.cluster.running():
         store = node.replica.store
-        assert store.durable_index == store.applied_index
+        assert store.flushes.durable_index == store.applied_index
 
 
 @pytest.mark.slow

@@ -265,11 +265,11 @@ class FakeMember(Closing):
         self.schedule(lambda: done(None))
 
     def reclaim_space(self, done: OnFinished) -> None:
-        self.store.flush()
+        self.store.flushes.flush()
         done(None)
 
     def open_snapshot(self, done: OnSnapshot) -> None:
-        self.store.flush()
+        self.store.flushes.flush()
         done(self.backend.snapshot())
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:

@@ -17,5 +17,5 @@ def change(store, rng, keys):
             finish(txn.delete(key, key[:1] + b"\xff", None))
     txn.commit()
     if rng.random() < 0.1:
-        store.system_put(LEASE, rng.randbytes(1), rng.randbytes(rng.randrange(3)))
-        store.system_delete(LEASE, rng.randbytes(1))
+        store.system.put(LEASE, rng.randbytes(1), rng.randbytes(rng.randrange(3)))
+        store.system.delete(LEASE, rng.randbytes(1))

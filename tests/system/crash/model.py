@@ -54,7 +54,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
 def summarize(store: Store, revisions: list[int]) -> Summary:
     """Summarize a store, including its state at the given past revisions."""
     leases = {}
-    for key, row in store.system_scan(tables.LEASE):
+    for key, row in store.system.scan(tables.LEASE):
         lease = tables.decode_lease_prefix(key)
         leases[lease] = (row, tuple(lease_keys(store, lease)))
     return Summary(
@@ -114,10 +114,10 @@ class Model:
 
     def finish_compaction(self) -> None:
         """Finish pending compactions."""
-        self.store.flush()
+        self.store.flushes.flush()
         while self.store.compaction_pending():
             self.store.compaction_step()
-            self.store.flush()
+            self.store.flushes.flush()
 
     @property
     def revision(self) -> int:

@@ -165,7 +165,7 @@ def test_backend_failure(tmpfs_path: Path, engine: str) -> None:
         assert run.failed
         run.check_rejected()
         with pytest.raises(PoisonedError):
-            run.member.store.begin_flush()
+            run.member.store.flushes.begin()
         assert backend.writes_left == -1, "a failed write was followed by another"
         run.check_recovery()
 

@@ -131,7 +131,7 @@ def test_rejected_write_stays_rejected(
     request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=7, alarm=alarm)
     shell.wait(shell.propose(Tag.ALARM, request))
     if is_flushed:
-        shell.replica.store.flush(sync=True)
+        shell.replica.store.flushes.flush(sync=True)
     assert isinstance(shell.wait(shell.put(b"rejected")), Exception)
     shell.crash()
     assert save(shell.path).losses == []

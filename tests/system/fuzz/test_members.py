@@ -180,7 +180,7 @@ class ClusterFuzzer:
 def _system_rows(store: Store) -> dict[str, list[Pair]]:
     """Return the stored leases, alarms, users and members."""
     names = (*tables.SYSTEM_KEYSPACES, tables.LEASE_KEY)
-    return {name: store.system_scan(name) for name in names}
+    return {name: store.system.scan(name) for name in names}
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

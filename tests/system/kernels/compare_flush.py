@@ -41,7 +41,7 @@ def batches(seed):
                 change(store, rng, keys)
             changes += len(store.drain_events())
             store.set_applied(index, 1)
-            store.flush()
+            store.flushes.flush()
         return written, bytes(store.backend._key_filter._bits), changes
 
 

@@ -184,7 +184,7 @@ def compare(seed):
         write(store, rng, keys, rng.choice((30, 150)) if seed else 60, may_repeat)
         if rng.random() < 0.5:
             compact(store, rng.randint(1, store.revision))
-        store.flush()
+        store.flushes.flush()
         write(store, rng, keys, 8)
         stored = contents(engine, NAMES)
         expected = {"long_key"} if len(keys) > 40 else set()

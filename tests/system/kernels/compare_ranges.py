@@ -157,8 +157,8 @@ def compare(seed):
                 compare_reads(store, rng, keys)
                 if job is not None:
                     job.run()
-                    store.end_flush(job)
-                job = store.begin_flush() if rng.random() < 0.8 else None
+                    store.flushes.end(job)
+                job = store.flushes.begin() if rng.random() < 0.8 else None
     reasons = {reason for _, reason in kernels.declines - declines}
     assert reasons <= ({"long_key"} if has_long_keys else set()), reasons
     compare_malformed_rows(rng)

@@ -277,16 +277,16 @@ class Member:
         """Start a flush or finish it, so that writes also meet a frozen overlay."""
         job, self.flush_job = self.flush_job, None
         if job is None:
-            self.flush_job = self.store.begin_flush()
+            self.flush_job = self.store.flushes.begin()
         else:
             job.run()
-            self.store.end_flush(job)
+            self.store.flushes.end(job)
 
     def finish(self):
         if self.flush_job is not None:
             self.toggle_flush()
         assert not self.replica.stopped, self.replica.failure
-        self.store.flush()
+        self.store.flushes.flush()
         self.trace.append(self.store.hash_kv())
         for keyspace in KEYSPACES:
             for pairs in self.store.layers.snapshot.scan(keyspace, b"", None):

@@ -68,7 +68,7 @@ class Removal:
     @property
     def durable(self) -> bool:
         """True if the applied membership would survive a power failure."""
-        return self._store.durable_index >= self._last_change_index
+        return self._store.flushes.durable_index >= self._last_change_index
 
     @property
     def hearsay(self) -> frozenset[int]:

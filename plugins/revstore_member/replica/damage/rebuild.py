@@ -112,7 +112,7 @@ class Rebuild:
     @property
     def is_durable(self) -> bool:
         """True if the member may vote, and a power failure would not change that."""
-        return not self.active and self._store.durable_index >= self._end_index
+        return not self.active and self._store.flushes.durable_index >= self._end_index
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message while the rebuild is active.

@@ -78,7 +78,7 @@ def force_new_cluster(
     """
     state = wal.recovery().hard_state
     local_id = forced.survivor
-    draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
+    draft = ClusterState(draft_store(store.system.scan(tables.CLUSTER)))
     changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
     if draft.is_removed(local_id):
         raise ConfigError(
@@ -126,7 +126,7 @@ def record_forced_recovery(store: Store, forced: ForcedRecovery) -> None:
     Its former peers and its archive need that before it has replayed its log.
     """
     add_forced_recoveries(store, Recoveries(forced=(forced,)))
-    store.flush(sync=True)
+    store.flushes.flush(sync=True)
 
 
 def _record_entry(forced: ForcedRecovery) -> bytes:
@@ -137,7 +137,7 @@ def _record_entry(forced: ForcedRecovery) -> bytes:
 
 def logged_removals(wal: Wal, store: Store) -> set[int]:
     """Return the members that are removed once the whole log has been applied."""
-    draft = ClusterState(draft_store(store.system_scan(tables.CLUSTER)))
+    draft = ClusterState(draft_store(store.system.scan(tables.CLUSTER)))
     _replay(wal, store.applied_index, draft)
     return set(draft.removed())
 

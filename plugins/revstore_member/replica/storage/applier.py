@@ -188,7 +188,11 @@ class Applier:
             if not self._mode.responds_before_events:
                 self._hub.notify(self._store.drain_events())
         # The end of a partial entry or of a flush pumps by itself.
-        if self.entries and self._partial is None and not self._store.overloaded():
+        if (
+            self.entries
+            and self._partial is None
+            and not self._store.flushes.overloaded()
+        ):
             self._schedule_next_batch()
 
     def begin_background_work(self) -> None:
@@ -223,7 +227,7 @@ class Applier:
 
     def _apply_batch(self, count_max: int) -> int:
         """Apply entries until one has to wait; return how many were begun."""
-        store = self._store
+        flushes = self._store.flushes
         entries = self.entries
         count = 0
         # Several entries are looked at again, since that also decodes them for a run.
@@ -231,8 +235,10 @@ class Applier:
         may_continue = True
         now = self._clock.now
         ends_at = now() + BATCH_S
-        # An overloaded store needs a flush first, or its overlay would grow unbounded.
-        while may_continue and entries and count < count_max and not store.overloaded():
+        while may_continue and entries and count < count_max:
+            # An overloaded store needs a flush first, or its overlay would grow unbounded.
+            if flushes.overloaded():
+                break
             if self._incremental and self._must_wait(entries[0]):
                 break
             if count and self._incremental and now() >= ends_at:

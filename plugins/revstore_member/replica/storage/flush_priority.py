@@ -65,7 +65,7 @@ class FlushPriority:
     def is_urgent(self) -> bool:
         """Return whether writes wait for the flush, which calls this at each pause."""
         self._end_silence()
-        return self._is_polling or self._store.overloaded()
+        return self._is_polling or self._store.flushes.overloaded()
 
     def must_wait(self) -> bool:
         """Return whether entries should wait. If so, a pump follows."""
@@ -76,7 +76,7 @@ class FlushPriority:
         is_computing = now - self._paused_at < SILENCE_S
         if not is_computing or store.layers.flushing is None or now >= self._deadline:
             return False
-        if store.flush_limits.share(store.layers.active) < BEHIND_SHARE:
+        if store.flushes.limits.share(store.layers.active) < BEHIND_SHARE:
             return False
         self._deadline = min(self._deadline, now + WAIT_MAX_S)
         if not self._is_polling:

@@ -116,9 +116,9 @@ class Flusher:
         now = self._clock.now()
         requested = self._sync_soon or bool(self._waiting)
         if self._job is not None:
-            if now < self._overloaded_at and self._store.overloaded():
+            if now < self._overloaded_at and self._store.flushes.overloaded():
                 self._overloaded_at = now
-        elif requested or self._store.needs_flush(now, self._interval_share):
+        elif requested or self._store.flushes.is_due(now, self._interval_share):
             self._start()
         elif not self._store.layers.active.dirty:
             self.sizes.on_idle(now)
@@ -126,12 +126,12 @@ class Flusher:
 
     def _set_sizes(self) -> None:
         if self._store.backend.capabilities.persistent:
-            self._store.flush_limits.scale(self.sizes.due, self.sizes.room)
+            self._store.flushes.limits.scale(self.sizes.due, self.sizes.room)
 
     def _adapt_sizes(self, job: FlushJob) -> None:
         now = self._clock.now()
         times = FlushTimes(
-            size=self._store.flush_limits.share(job.overlay),
+            size=self._store.flushes.limits.share(job.overlay),
             started_at=self._started_at,
             ended_at=now,
             shortest_sync_s=self._log_appender.take_shortest_sync_s(),
@@ -148,10 +148,10 @@ class Flusher:
             or self._lifecycle.installing
         ):
             return
-        if not self._store.can_flush:
+        if not self._store.flushes.can_begin:
             return  # Wait until the entry is fully applied.
         # The log may be purged only up to what the backend has synced.
-        job = self._store.begin_flush(sync=self._sync_soon or self._is_marker_due())
+        job = self._store.flushes.begin(sync=self._sync_soon or self._is_marker_due())
         if job is None:
             self._complete_waiting()
             return
@@ -174,7 +174,7 @@ class Flusher:
             return  # The snapshot replaces what this flush wrote.
         try:
             self._adapt_sizes(job)
-            self._store.end_flush(job)
+            self._store.flushes.end(job)
             self.commits.observe(job.write_s)
             self._flushed_puts += job.puts
             self._save_marker_if_due()
@@ -217,8 +217,8 @@ class Flusher:
         """
         if self._lifecycle.installing:
             return  # The install is redone at the next startup.
-        self._store.flush(sync=True)
-        if self._store.durable_index > self._purged_to:
+        self._store.flushes.flush(sync=True)
+        if self._store.flushes.durable_index > self._purged_to:
             self._save_marker()
 
     def _is_marker_due(self) -> bool:
@@ -232,7 +232,10 @@ class Flusher:
         return entries >= settings.snapshot_count or logged >= settings.snapshot_bytes
 
     def _save_marker_if_due(self) -> None:
-        is_due = self._store.durable_index > self._purged_to and self._is_marker_due()
+        is_due = (
+            self._store.flushes.durable_index > self._purged_to
+            and self._is_marker_due()
+        )
         # The loop waits for the marker's sync, so on a slow disk a later flush saves it.
         if is_due and not self._log_appender.is_late:
             self._save_marker()
@@ -240,7 +243,7 @@ class Flusher:
     def _save_marker(self) -> None:
         """Write a snapshot marker at the durable index, and purge the log before it."""
         wal = self._wal
-        durable = self._store.durable_index
+        durable = self._store.flushes.durable_index
         term = wal.term(durable)
         conf = self._cluster.conf_state() or ConfState()
         if term is None:  # The log is external.
@@ -263,7 +266,7 @@ class Flusher:
 
     def on_installed(self) -> None:
         """Record that a snapshot has replaced the state and the log."""
-        self._purged_to = self._store.durable_index
+        self._purged_to = self._store.flushes.durable_index
 
     def open_snapshot(self, done: OnSnapshot) -> None:
         """Flush, then open a read view of the backend."""

@@ -98,7 +98,7 @@ class Space:
 
     def used_bytes(self) -> int:
         """Return the size that counts against the quota."""
-        return self.flushed_bytes + self._store.unflushed_bytes()
+        return self.flushed_bytes + self._store.flushes.unflushed_bytes()
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota and the limits."""

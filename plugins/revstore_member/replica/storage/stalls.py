@@ -151,7 +151,7 @@ class Stalls(Component):
         if not self._log_appender.idle:
             positions[Part.LOG] = self._log_appender.synced
         if not self._lifecycle.installing:
-            if self._applier.entries and self._store.overloaded():
+            if self._applier.entries and self._store.flushes.overloaded():
                 positions[Part.APPLY] = self._progress.applied
             if self._flusher.running:
                 positions[Part.FLUSH] = self._flusher.started

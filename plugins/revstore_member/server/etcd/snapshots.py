@@ -117,7 +117,7 @@ class IncomingDatabase(IncomingSnapshot):
         with closing(backend):
             with BoltFile(self._path) as database:
                 store = load_member(database, backend, self._directory)
-            store.flush(sync=False)
+            store.flushes.flush(sync=False)
             store.close()
             with closing(backend.snapshot()) as reader:
                 header = describe(reader, self.header.cluster_id, self.header.member_id)

@@ -49,7 +49,7 @@ class Alarms:
         """Reload the alarms after the store's contents have been replaced."""
         self._active = {
             _ROW.unpack(key)
-            for key, _ in self._store.system_scan(tables.ALARM, b"", _ROWS_END)
+            for key, _ in self._store.system.scan(tables.ALARM, b"", _ROWS_END)
         }
 
     @property
@@ -87,11 +87,11 @@ class Alarms:
         elif request.action == rpc_pb2.AlarmRequest.ACTIVATE:
             if request.alarm != rpc_pb2.NONE:
                 self._active.add(row)
-                self._store.system_put(tables.ALARM, _ROW.pack(*row), b"")
+                self._store.system.put(tables.ALARM, _ROW.pack(*row), b"")
                 members = [member]
         elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE and row in self._active:
             self._active.discard(row)
-            self._store.system_delete(tables.ALARM, _ROW.pack(*row))
+            self._store.system.delete(tables.ALARM, _ROW.pack(*row))
             members = [member]
         body = rpc_pb2.AlarmResponse(alarms=members).SerializeToString()
         return ApplyResult(0, body)

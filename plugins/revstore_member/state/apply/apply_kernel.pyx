@@ -245,7 +245,7 @@ cdef class Writes:
                 return ERROR
             lease = op.lease
             if lease and lease not in self.overlay.leases:
-                if not self.store.lease_exists(lease):
+                if not self.store.system.lease_exists(lease):
                     return ERROR
                 self.overlay.leases.add(lease)
         elif type(op) is RangeQuery:
@@ -380,7 +380,7 @@ cdef object apply_grant(store, lessor, request):
         return ERROR
     cdef uint64_t bits = <uint64_t><int64_t>lease
     row = two_numbers(LEASE_ROW_ID, bits, LEASE_ROW_TTL, ttl)
-    store.system_put(LEASE, lease_key(bits, b""), row)
+    store.system.put(LEASE, lease_key(bits, b""), row)
     lessor.granted(lease, ttl)
     return ApplyResult(0, two_numbers(GRANT_ID, bits, GRANT_TTL, ttl))
 

@@ -153,38 +153,38 @@ class ClusterState:
 
     def reload(self) -> None:
         """Reload the cluster version after the store's contents have been replaced."""
-        row = self._store.system_get(tables.CLUSTER, VERSION)
+        row = self._store.system.get(tables.CLUSTER, VERSION)
         self.version = "" if row is None else row.decode()
 
     def members(self) -> list[membership_pb2.Member]:
         """Return all members, sorted by ID."""
-        rows = self._store.system_scan(tables.CLUSTER, MEMBER, b"n")
+        rows = self._store.system.scan(tables.CLUSTER, MEMBER, b"n")
         return [membership_pb2.Member.FromString(value) for _, value in rows]
 
     def leaving(self) -> list[membership_pb2.Member]:
         """Return the removed voters that joint consensus still needs, sorted by ID."""
-        rows = self._store.system_scan(tables.CLUSTER, LEAVING, MEMBER)
+        rows = self._store.system.scan(tables.CLUSTER, LEAVING, MEMBER)
         return [membership_pb2.Member.FromString(value) for _, value in rows]
 
     def member(self, member_id: int) -> membership_pb2.Member | None:
         """Return a member, or None if it is unknown or removed."""
-        row = self._store.system_get(tables.CLUSTER, MEMBER + pack(">Q", member_id))
+        row = self._store.system.get(tables.CLUSTER, MEMBER + pack(">Q", member_id))
         return None if row is None else membership_pb2.Member.FromString(row)
 
     def removed(self) -> list[int]:
         """Return the IDs of removed members in ascending order."""
-        rows = self._store.system_scan(tables.CLUSTER, REMOVED, b"s")
+        rows = self._store.system.scan(tables.CLUSTER, REMOVED, b"s")
         return [unpack(">Q", key[len(REMOVED) :])[0] for key, _ in rows]
 
     def is_removed(self, member_id: int) -> bool:
         """Return whether the member was removed; it may still be in ``leaving``."""
         key = REMOVED + pack(">Q", member_id)
-        return self._store.system_get(tables.CLUSTER, key) is not None
+        return self._store.system.get(tables.CLUSTER, key) is not None
 
     def forget_removed(self) -> None:
         """Delete the tombstones, so that removed members can be added again."""
         for member_id in self.removed():
-            self._store.system_delete(tables.CLUSTER, REMOVED + pack(">Q", member_id))
+            self._store.system.delete(tables.CLUSTER, REMOVED + pack(">Q", member_id))
 
     def api_members(self) -> list[rpc_pb2.Member]:
         """Return all members as API messages."""
@@ -201,7 +201,7 @@ class ClusterState:
 
     def conf_state(self) -> ConfState | None:
         """Return the ConfState at the applied index, or None before the first one."""
-        row = self._store.system_get(tables.CLUSTER, CONF)
+        row = self._store.system.get(tables.CLUSTER, CONF)
         return None if row is None else decode_conf_state(row)
 
     def learners(self) -> frozenset[int]:
@@ -219,11 +219,11 @@ class ClusterState:
             auto_leave=conf.auto_leave,
         )
         row = message.SerializeToString()
-        self._store.system_put(tables.CLUSTER, CONF, row)
+        self._store.system.put(tables.CLUSTER, CONF, row)
         for member in self.leaving():
             if member.ID not in conf.voters_outgoing:
                 key = LEAVING + pack(">Q", member.ID)
-                self._store.system_delete(tables.CLUSTER, key)
+                self._store.system.delete(tables.CLUSTER, key)
 
     def check_change(self, change: ConfChange) -> ApiError | None:
         """Return an error if a change conflicts with the membership, else None.
@@ -299,30 +299,30 @@ class ClusterState:
     def set_outdated(self, outdated: bool) -> None:
         """Record whether this member has lost entries that it acknowledged."""
         if outdated:
-            self._store.system_put(tables.CLUSTER, OUTDATED, b"")
+            self._store.system.put(tables.CLUSTER, OUTDATED, b"")
         else:
-            self._store.system_delete(tables.CLUSTER, OUTDATED)
+            self._store.system.delete(tables.CLUSTER, OUTDATED)
 
     def is_outdated(self) -> bool:
         """Return whether this member has lost entries that it acknowledged."""
-        return self._store.system_get(tables.CLUSTER, OUTDATED) is not None
+        return self._store.system.get(tables.CLUSTER, OUTDATED) is not None
 
     def set_version(self, version: str) -> None:
         """Store the cluster version that the members agreed on."""
-        self._store.system_put(tables.CLUSTER, VERSION, version.encode())
+        self._store.system.put(tables.CLUSTER, VERSION, version.encode())
         self.version = version
 
     def set_downgrade(self, request: membership_pb2.DowngradeInfoSetRequest) -> None:
         """Start or end a downgrade."""
         if request.enabled:
             row = request.ver.encode()
-            self._store.system_put(tables.CLUSTER, DOWNGRADE, row)
+            self._store.system.put(tables.CLUSTER, DOWNGRADE, row)
         else:
-            self._store.system_delete(tables.CLUSTER, DOWNGRADE)
+            self._store.system.delete(tables.CLUSTER, DOWNGRADE)
 
     def downgrade_target(self) -> str:
         """Return the downgrade target version, or "" if none is in progress."""
-        row = self._store.system_get(tables.CLUSTER, DOWNGRADE)
+        row = self._store.system.get(tables.CLUSTER, DOWNGRADE)
         return "" if row is None else row.decode()
 
     def _merge_member(
@@ -340,13 +340,13 @@ class ClusterState:
 
     def _remove(self, member_id: int) -> None:
         packed = pack(">Q", member_id)
-        row = self._store.system_get(tables.CLUSTER, MEMBER + packed)
+        row = self._store.system.get(tables.CLUSTER, MEMBER + packed)
         if row is not None:
             # ``set_conf_state`` deletes this row when the voter is no longer needed.
-            self._store.system_put(tables.CLUSTER, LEAVING + packed, row)
-        self._store.system_delete(tables.CLUSTER, MEMBER + packed)
-        self._store.system_put(tables.CLUSTER, REMOVED + packed, b"")
+            self._store.system.put(tables.CLUSTER, LEAVING + packed, row)
+        self._store.system.delete(tables.CLUSTER, MEMBER + packed)
+        self._store.system.put(tables.CLUSTER, REMOVED + packed, b"")
 
     def _save(self, member: membership_pb2.Member) -> None:
         key = MEMBER + pack(">Q", member.ID)
-        self._store.system_put(tables.CLUSTER, key, member.SerializeToString())
+        self._store.system.put(tables.CLUSTER, key, member.SerializeToString())

@@ -27,7 +27,7 @@ def find_lease_key_outside(
             if (position := next_gap(key)) != key:
                 break
             # Keys hidden by a range tombstone are still listed under their lease.
-            if store.system_get(LEASE_KEY, row_key) is not None and store.get(key):
+            if store.system.get(LEASE_KEY, row_key) is not None and store.get(key):
                 return key
         else:
             break

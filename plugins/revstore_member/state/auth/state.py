@@ -51,7 +51,7 @@ class AuthState:
         self._permissions: dict[str, UserPermissions] = {}
         self._holders: dict[str, set[str]] = {}
         """The names of the users who have each role."""
-        for key, value in store.system_scan(AUTH):
+        for key, value in store.system.scan(AUTH):
             if key == REVISION_KEY:
                 self.revision = int.from_bytes(value, "big")
             elif key == ENABLED_KEY:
@@ -67,34 +67,34 @@ class AuthState:
     def bump(self) -> None:
         """Increment the auth revision, making existing identities stale."""
         self.revision += 1
-        self.store.system_put(AUTH, REVISION_KEY, self.revision.to_bytes(8, "big"))
+        self.store.system.put(AUTH, REVISION_KEY, self.revision.to_bytes(8, "big"))
 
     def set_enabled(self, enabled: bool) -> None:
         self.enabled = enabled
         # Streams compare these objects, and must check what they did unchecked.
         self._permissions.clear()
         if enabled:
-            self.store.system_put(AUTH, ENABLED_KEY, b"\x01")
+            self.store.system.put(AUTH, ENABLED_KEY, b"\x01")
         else:
-            self.store.system_delete(AUTH, ENABLED_KEY)
+            self.store.system.delete(AUTH, ENABLED_KEY)
 
     def set_legacy(self, is_legacy: bool) -> None:
         self.is_legacy = is_legacy
         self._permissions.clear()
         if is_legacy:
-            self.store.system_delete(AUTH, ETCD_RULES_KEY)
+            self.store.system.delete(AUTH, ETCD_RULES_KEY)
         else:
-            self.store.system_put(AUTH, ETCD_RULES_KEY, b"\x01")
+            self.store.system.put(AUTH, ETCD_RULES_KEY, b"\x01")
 
     def put_user(self, user: User) -> None:
         """Add or replace a user. Raises ApiError if it is too large."""
         row = _serialize(user)
         self._cache_user(user)
-        self.store.system_put(AUTH, USER_PREFIX + user.name, row)
+        self.store.system.put(AUTH, USER_PREFIX + user.name, row)
 
     def delete_user(self, name: str) -> None:
         self._uncache_user(name)
-        self.store.system_delete(AUTH, USER_PREFIX + name.encode())
+        self.store.system.delete(AUTH, USER_PREFIX + name.encode())
 
     def _cache_user(self, user: User) -> None:
         name = user.name.decode()
@@ -117,13 +117,13 @@ class AuthState:
         name = role.name.decode()
         self.roles[name] = role
         self._forget_permissions(name)
-        self.store.system_put(AUTH, ROLE_PREFIX + role.name, row)
+        self.store.system.put(AUTH, ROLE_PREFIX + role.name, row)
 
     def delete_role(self, name: str) -> None:
         """Delete a role; the caller must revoke it from its users."""
         del self.roles[name]
         self._forget_permissions(name)
-        self.store.system_delete(AUTH, ROLE_PREFIX + name.encode())
+        self.store.system.delete(AUTH, ROLE_PREFIX + name.encode())
 
     def holders(self, role: str) -> Set[str]:
         """Return the names of the users who have a role."""

@@ -33,7 +33,7 @@ def apply_grant(
         raise errors.LEASE_EXIST.fresh()
     ttl = max(request.TTL, lessor.min_ttl_s)
     row = LeaseRow(ID=lease_id, TTL=ttl)
-    store.system_put(LEASE, lease_key_prefix(lease_id), row.SerializeToString())
+    store.system.put(LEASE, lease_key_prefix(lease_id), row.SerializeToString())
     lessor.granted(lease_id, ttl)
     response = rpc_pb2.LeaseGrantResponse(ID=lease_id, TTL=ttl)
     return ApplyResult(0, response.SerializeToString())
@@ -44,12 +44,12 @@ def apply_revoke(
 ) -> Steps[ApplyResult]:
     """Revoke a lease and delete its keys, in order, in one revision."""
     lease_id = request.ID
-    if not store.lease_exists(lease_id):
+    if not store.system.lease_exists(lease_id):
         raise errors.LEASE_NOT_FOUND.fresh()
     txn = store.begin()
     yield from txn.delete_lease_keys(lease_id, store.read_lease_keys)
     revision = txn.commit() if txn.changed else 0
-    store.system_delete(LEASE, lease_key_prefix(lease_id))
+    store.system.delete(LEASE, lease_key_prefix(lease_id))
     lessor.revoked(lease_id)
     return ApplyResult(revision)
 
@@ -61,12 +61,12 @@ def apply_checkpoint(
     applied: list[tuple[int, int]] = []
     for checkpoint in request.checkpoints:
         key = lease_key_prefix(checkpoint.ID)
-        data = store.system_get(LEASE, key)
+        data = store.system.get(LEASE, key)
         if data is None:
             continue
         row = LeaseRow.FromString(data)
         row.RemainingTTL = checkpoint.remaining_TTL
-        store.system_put(LEASE, key, row.SerializeToString())
+        store.system.put(LEASE, key, row.SerializeToString())
         applied.append((checkpoint.ID, checkpoint.remaining_TTL))
     lessor.checkpointed(applied)
     return ApplyResult(0)

@@ -179,7 +179,7 @@ class Lessor:
         self._leases = {}
         self.checksum = 0
         """Covers the IDs and TTLs, but not checkpoints, which etcd may not store."""
-        for _, row in self._store.system_scan(LEASE):
+        for _, row in self._store.system.scan(LEASE):
             lease = LeaseRow.FromString(row)
             self._leases[lease.ID] = Lease(lease.ID, lease.TTL, lease.RemainingTTL)
             self.checksum += _checksum(lease.ID, lease.TTL)

@@ -8,8 +8,8 @@ Invariants:
    flush; replaying the same entries produces the same state.
 3. Neither memory usage nor startup time grows with the number of keys: opening reads
    only the META row and the record of restores.
-4. A failed flush poisons the store: reads continue, and flushes are rejected until the
-   store is reopened.
+
+``Store.flushes`` runs the flushes, and ``Store.system`` has the system keyspaces.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from typing import Any, TypeVar
 
 from revstore import errors
 from revstore.common.steps import Job, Steps, finish, finished, within
-from revstore.errors import PoisonedError, UsageError
-from revstore.interfaces.backend import Backend, Durability, Pair
+from revstore.interfaces.backend import Backend
 from revstore.interfaces.recoveries import Recoveries
 from revstore.types import Event
 from revstore_member.state.mvcc.bulk.batches import BATCH_ROWS
 from revstore_member.state.mvcc.checked import checked
 from revstore_member.state.mvcc.checks.hashing import HashResult, hash_kv
+from revstore_member.state.mvcc.flushes import Flushes
 from revstore_member.state.mvcc.head import Head
 from revstore_member.state.mvcc.history.changes_reader import Offloading, read_events
 from revstore_member.state.mvcc.history.compaction import Compactor
@@ -54,9 +54,7 @@ from revstore_member.state.mvcc.rows.recoveries_row import (
 )
 from revstore_member.state.mvcc.rows.system import SystemTables
 from revstore_member.state.mvcc.suspended import SuspendedSnapshot
-from revstore_member.state.mvcc.tables import CLUSTER, CURRENT
-from revstore_member.state.mvcc.writes.flush import FlushJob
-from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
+from revstore_member.state.mvcc.tables import CLUSTER
 from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, Layers
 from revstore_member.state.mvcc.writes.overlay import Overlay
 from revstore_member.state.mvcc.writes.pace import Pace
@@ -79,8 +77,7 @@ class Store(Head):
         self.backend = checked(backend)
         """The backend with checksums. All rows must be read and written through it."""
         self._options = options = options or StoreOptions()
-        self.flush_limits = FlushLimits(options, backend.capabilities.flush_bytes)
-        self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
+        self.flushes = Flushes(self, self.backend, options, self._keep_undrained)
         self._closed = False
         self.uses_range_tombstones = options.range_tombstones
         self.pace = Pace()
@@ -97,7 +94,7 @@ class Store(Head):
             recoveries = decode_recoveries(snapshot.get(CLUSTER, RECOVERIES_KEY))
             if backend.capabilities.persistent:
                 backend.sync()
-            self._size_next_flush()
+            self.flushes.size_next()
         except BaseException:
             snapshot.close()
             raise
@@ -107,27 +104,21 @@ class Store(Head):
         self.skips = Skips.of(recoveries)
         self.applied_index = state.applied_index
         self.applied_term = state.applied_term
-        self.durable_index = (
-            state.applied_index if backend.capabilities.persistent else 0
-        )
-        """Applied index of the newest flush that would survive a power failure."""
         self._suspended = False
         self.half_applied = False
         self.layers = Layers(snapshot, state.revision, self.pace)
-        self._job: FlushJob | None = None
-        self._dirty_since: float | None = None
         self._drained = 0
         self._undrained: list[Event] = []
         self.superseded = False
-        self._failure: BaseException | None = None
         self._compactor = Compactor(
             self.layers,
             backend.snapshot,
             state,
             options.compaction_batch_limit,
             options.compaction_hashes,
-            self.flush_limits,
+            self.flushes.limits,
         )
+        self.flushes.reset(self._compactor)
 
     def suspend(self) -> None:
         """Release the backend until ``reload``, so that it can be replaced.
@@ -362,10 +353,6 @@ class Store(Head):
         if self.expanding and not self.half_applied:
             self.layers.expand_tombstone()
 
-    def _expand_all(self) -> None:
-        while self.expanding and not self.half_applied:
-            self.expand_step()
-
     @property
     def history_revision(self) -> int:
         """The latest revision up to which the event history is complete."""
@@ -426,11 +413,16 @@ class Store(Head):
             return finish(read_events(layers, first, last, no_limit, no_limit))[0]
         return drained
 
+    def _keep_undrained(self, frozen: Overlay) -> None:
+        self._undrained += frozen.events[self._drained :]
+        self._drained = 0
+
     # ----- hashes
 
     def hash_kv(self, revision: int = 0) -> HashResult:
         """Like ``hash_kv_steps``, in a single call."""
-        self._expand_all()
+        while self.expanding and not self.half_applied:
+            self.expand_step()
         return finish(self.hash_kv_steps(revision))
 
     def hash_kv_steps(self, revision: int, rows: int = BATCH_ROWS) -> Steps[HashResult]:
@@ -487,7 +479,7 @@ class Store(Head):
 
         Returns True if the next step can run immediately. If it returns False while
         ``compaction_pending`` is True, compaction is waiting for a flush (in which case
-        ``needs_flush`` is True) or for a reader of an old revision.
+        ``Flushes.is_due`` is True) or for a reader of an old revision.
 
         Raises:
             StorageError: the backend failed.
@@ -499,144 +491,11 @@ class Store(Head):
         """Work that the last ``compaction_step`` has offered to another thread."""
         return self._compactor.job
 
-    # ----- flushing
-
-    @property
-    def can_flush(self) -> bool:
-        """True if the overlay fully reflects every applied entry."""
-        return not self.half_applied and not self.layers.tombstones
-
-    def _size_next_flush(self) -> None:
-        events = self._options.flush_events or self.backend.batch_rows(CURRENT)
-        self.flush_limits.set_events(events)
-
-    def needs_flush(self, now: float, interval_share: float = 1.0) -> bool:
-        """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
-        overlay = self.layers.active
-        if not overlay.dirty or not self.can_flush:
-            return False
-        if self._dirty_since is None:
-            self._dirty_since = now
-        return (
-            self._compactor.wants_flush()
-            or self.flush_limits.is_due(overlay)
-            or now - self._dirty_since
-            >= self._options.flush_interval_s * interval_share
-        )
-
-    def overloaded(self) -> bool:
-        """Return whether writes should wait, because too much data is unflushed."""
-        return self.flush_limits.is_exceeded(self.layers)
-
-    def begin_flush(self, sync: bool = False) -> FlushJob | None:
-        """Freeze the overlay and return the job that flushes it.
-
-        Returns None if there is nothing to flush, a flush is running or ``can_flush``
-        is False. With ``sync`` the flush survives a power failure, if the backend
-        supports it.
-
-        Raises:
-            PoisonedError: an earlier flush failed.
-        """
-        if self._failure is not None:
-            raise PoisonedError(
-                "an earlier flush failed, so the store rejects writes until it is "
-                f"reopened; the cause was: {self._failure}"
-            ) from self._failure
-        layers = self.layers
-        overlay = layers.active
-        if self._job is not None or not overlay.dirty or not self.can_flush:
-            return None
-        state = self._compactor.state(
-            self.revision, self.applied_index, self.applied_term
-        )
-        level = Durability.SYNC if sync else Durability.ORDERED
-        self._job = job = FlushJob(
-            self.backend, overlay, state, min(level, self._durability)
-        )
-        self._undrained += overlay.events[self._drained :]
-        self._drained = 0
-        self._dirty_since = None
-        # Order matters: other threads must find each change in at least one layer.
-        layers.flushing = overlay
-        layers.active = Overlay()
-        return job
-
-    def end_flush(self, job: FlushJob) -> None:
-        """Complete a flush after ``run``. Call it on the store's thread.
-
-        Raises:
-            UsageError: this is not the running job.
-            StorageError: the job failed; the store is poisoned.
-        """
-        if job is not self._job:
-            raise UsageError("end_flush expects the most recent job from begin_flush")
-        if job.error is not None:
-            self._failure = job.error
-            raise job.error
-        self._job = None
-        layers = self.layers
-        old = layers.snapshot
-        layers.end_flush(self.backend.snapshot(), job.state.revision)
-        old.close()
-        self._size_next_flush()
-        if job.durability >= Durability.SYNC and self.backend.capabilities.persistent:
-            self.durable_index = job.state.applied_index
-
-    def renew_snapshot(self) -> None:
-        """Replace the read view, so that the backend can free the old view's files.
-
-        Raises:
-            StorageError: the backend failed.
-        """
-        if self._job is None and not self._suspended:
-            layers = self.layers
-            old = layers.snapshot
-            layers.snapshot = self.backend.snapshot()
-            old.close()
-
-    def flush(self, sync: bool = True) -> None:
-        """Flush everything synchronously.
-
-        Raises:
-            UsageError: another flush is still in progress.
-            StorageError: the backend failed; the store is poisoned.
-        """
-        if self._job is not None:
-            raise UsageError("a flush is already in progress")
-        self._expand_all()
-        job = self.begin_flush(sync)
-        if job is not None:
-            job.run()
-            self.end_flush(job)
-        elif sync and self.durable_index < self.applied_index:
-            self.backend.sync()
-            if (
-                self.backend.capabilities.persistent
-                and self._durability >= Durability.SYNC
-            ):
-                self.durable_index = self.applied_index
-
-    # ----- system keyspaces
-
-    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
-        """Look up a key in a system keyspace. Raises: StorageError."""
-        return self.system.get(keyspace, key)
-
-    def system_scan(
-        self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
-    ) -> list[Pair]:
-        return self.system.scan(keyspace, lo, hi)
-
-    def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
-        self.system.put(keyspace, key, value)
-
-    def system_delete(self, keyspace: str, key: bytes) -> None:
-        self.system.delete(keyspace, key)
+    # ----- recoveries and leases
 
     def set_recoveries(self, recoveries: Recoveries) -> None:
-        """Replace the record, with the same guarantees as ``system_put``."""
-        self.system_put(CLUSTER, RECOVERIES_KEY, encode_recoveries(recoveries))
+        """Replace the record, with the same guarantees as ``SystemTables.put``."""
+        self.system.put(CLUSTER, RECOVERIES_KEY, encode_recoveries(recoveries))
         self.recoveries = recoveries
         self.skips = Skips.of(recoveries)
 
@@ -659,17 +518,19 @@ class Store(Head):
                 if count >= PAGE_ROWS or not keys:
                     yield
 
-    def lease_exists(self, lease: int) -> bool:
-        """Return whether a lease exists. Raises: StorageError."""
-        return self.system.lease_exists(lease)
+    # ----- the backend
 
-    # ----- sizes and closing
+    def renew_snapshot(self) -> None:
+        """Replace the read view, so that the backend can free the old view's files.
 
-    def unflushed_bytes(self) -> int:
-        """Estimate backend growth once everything has been flushed."""
-        layers = self.layers
-        flushing = layers.flushing
-        return layers.active.size + (0 if flushing is None else flushing.size)
+        Raises:
+            StorageError: the backend failed.
+        """
+        if not self.flushes.is_running and not self._suspended:
+            layers = self.layers
+            old = layers.snapshot
+            layers.snapshot = self.backend.snapshot()
+            old.close()
 
     @property
     def size_bytes(self) -> int:

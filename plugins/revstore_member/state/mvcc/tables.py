@@ -35,7 +35,7 @@ AUTH = "auth"
 CLUSTER = "cluster"
 
 SYSTEM_KEYSPACES: tuple[str, ...] = (LEASE, ALARM, AUTH, CLUSTER)
-"""Small keyspaces owned by other components; see ``Store.system_*``."""
+"""Small keyspaces owned by other components; see ``SystemTables``."""
 
 FORMAT_1_LOG = "log"
 FORMAT_1_INDEX = "index"

@@ -42,6 +42,13 @@ def id_field(watch_id: int) -> bytes:
     return tags.WATCH_ID + varint(watch_id) if watch_id else b""
 
 
+def compacted_fields(store: Store, needed: int) -> bytes:
+    """Return the fields that cancel a watcher whose next revision is gone."""
+    # The client resumes at the reported revision, so that must not be a skipped one.
+    first = max(needed, store.compact_revision)
+    return CANCELED + compact_revision_field(store.skips.end_of(first) or first)
+
+
 def compact_revision_field(revision: int) -> bytes:
     return tags.WATCH_COMPACT_REVISION + varint(revision)
 

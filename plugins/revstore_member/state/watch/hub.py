@@ -26,13 +26,12 @@ from revstore.types import Event
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.observers import Observers
 from revstore_member.state.watch.delivery import Delivery
-from revstore_member.state.watch.encode import NO_WATCH_ID
+from revstore_member.state.watch.encode import NO_WATCH_ID, id_field
 from revstore_member.state.watch.options import WatchOptions
 from revstore_member.state.watch.registry import Registry
-from revstore_member.state.watch.stream import WatchStream
 from revstore_member.state.watch.sweep import Offload, Sweep
 from revstore_member.state.watch.visits import Visits, visit_each
-from revstore_member.state.watch.watcher import Watcher, WatcherState, WatchSink
+from revstore_member.state.watch.watcher import StreamState, Watcher, WatcherState
 
 
 class WatchHub:
@@ -57,9 +56,9 @@ class WatchHub:
         )
         self._visits = Visits(options.at_once_watchers_max, self._wake)
         self._reviews = Visits(options.at_once_watchers_max, self._wake)
-        self._progress: dict[WatchStream, None] = {}
-        self._notify_due: list[tuple[float, int, WatchStream]] = []
-        self._notify_streams: set[WatchStream] = set()
+        self._progress: dict[StreamState, None] = {}
+        self._notify_due: list[tuple[float, int, StreamState]] = []
+        self._notify_streams: set[StreamState] = set()
         self._notify_sequence = 0
         self.work_added: Observers[[]] = Observers()
         """There is new work for ``step``."""
@@ -77,11 +76,11 @@ class WatchHub:
     def slow_watcher_count(self) -> int:
         return len(self.watchers.behind)
 
-    def open_stream(self, sink: WatchSink) -> WatchStream:
-        """Open a stream. The caller must close it."""
+    def draw_notify_period(self) -> float:
+        """Return a new stream's seconds between progress notifications, with jitter."""
         options = self._options
         jitter = 1 + options.notify_jitter * self._random.random()
-        return WatchStream(self, sink, options.notify_interval_s * jitter)
+        return options.notify_interval_s * jitter
 
     # ----- live events
 
@@ -137,7 +136,7 @@ class WatchHub:
         if is_lagging:
             self._wake()  # It may have held up progress, or the end of the sweep.
 
-    def unblock(self, stream: WatchStream) -> None:
+    def unblock(self, stream: StreamState) -> None:
         """Resume a stream's watchers now that it is writable again."""
         self._visits.start(
             ("unblock", stream), len(stream.blocked), self._unblock(stream)
@@ -145,7 +144,7 @@ class WatchHub:
         if stream in self._progress:
             self._wake()
 
-    def _unblock(self, stream: WatchStream) -> Steps[None]:
+    def _unblock(self, stream: StreamState) -> Steps[None]:
         while True:
             for watcher in list(islice(stream.blocked, self._options.step_responses)):
                 self.watchers.move(watcher, watcher.next_revision, self.store.revision)
@@ -156,12 +155,12 @@ class WatchHub:
             if stream.closed or not stream.writable():
                 return
 
-    def review(self, stream: WatchStream, check: Callable[[Watcher], None]) -> None:
+    def review(self, stream: StreamState, check: Callable[[Watcher], None]) -> None:
         """Let ``check`` see, and maybe cancel, a stream's watchers before any event."""
         steps = visit_each(stream.watchers, check, self._options.step_watchers)
         self._reviews.start(stream, len(stream.watchers), steps)
 
-    def forget(self, stream: WatchStream) -> None:
+    def forget(self, stream: StreamState) -> None:
         """Remove a closed stream and its watchers."""
         steps = visit_each(stream.watchers, self.drop, self._options.step_watchers)
         self._visits.start(("close", stream), len(stream.watchers), steps)
@@ -203,7 +202,7 @@ class WatchHub:
 
     # ----- progress
 
-    def request_progress(self, stream: WatchStream) -> None:
+    def request_progress(self, stream: StreamState) -> None:
         """Handle a client's progress request as soon as possible."""
         if stream.watchers:
             self._progress[stream] = None
@@ -220,7 +219,7 @@ class WatchHub:
                 self._progress.pop(stream, None)
             elif stream.unsynced == 0 and stream.writable():
                 del self._progress[stream]
-                stream.send_progress(NO_WATCH_ID, self.store.revision)
+                stream.send_if_open(self.store.revision, id_field(NO_WATCH_ID))
 
     def next_deadline(self) -> float | None:
         """Return when to call ``tick`` next, or None if nothing is scheduled."""
@@ -236,7 +235,7 @@ class WatchHub:
                 steps = self._notify_all(stream)
                 self._visits.start(("notify", stream), len(stream.watchers), steps)
 
-    def _notify_all(self, stream: WatchStream) -> Steps[None]:
+    def _notify_all(self, stream: StreamState) -> Steps[None]:
         size = self._options.step_watchers
         yield from visit_each(stream.watchers, self._notify, size)
         self._schedule_notify(stream)
@@ -247,10 +246,10 @@ class WatchHub:
         head = self._delivery.head
         synced = watcher.state is WatcherState.LIVE and head == self.store.revision
         if watcher.idle and synced and watcher.writable():
-            watcher.stream.send_progress(watcher.watch_id, head)
+            watcher.stream.send_if_open(head, watcher.prefix)
         watcher.idle = True
 
-    def _schedule_notify(self, stream: WatchStream) -> None:
+    def _schedule_notify(self, stream: StreamState) -> None:
         self._notify_sequence += 1
         deadline = self._clock.now() + stream.notify_period
         heapq.heappush(self._notify_due, (deadline, self._notify_sequence, stream))

@@ -25,7 +25,7 @@ from revstore_member.state.mvcc.history.log_pages import JoinHints
 from revstore_member.state.mvcc.reads.key_ranges import KeyRanges
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.watch.chunk import Chunk
-from revstore_member.state.watch.encode import Batch, Piece
+from revstore_member.state.watch.encode import Batch, Piece, compacted_fields
 from revstore_member.state.watch.options import WatchOptions
 from revstore_member.state.watch.registry import Registry
 from revstore_member.state.watch.watcher import Spec, Watcher, WatcherState
@@ -110,7 +110,8 @@ class Sweep:
             # Sending to another watcher may have canceled this one.
             if watcher.state is WatcherState.BEHIND:
                 self._watchers.remove(watcher)
-                watcher.stream.send_compacted(watcher, watcher.next_revision)
+                fields = compacted_fields(self._store, watcher.next_revision)
+                watcher.stream.send_compacted(watcher, fields)
 
     def _next_start(self) -> int:
         """Return the revision at which this turn reads (invariant 1)."""

@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 
 from revstore.types import Event
 from revstore_member.state.mvcc.reads.key_ranges import KeyRange
 from revstore_member.state.watch.intervals import IntervalIndex
-
-if TYPE_CHECKING:
-    from revstore_member.state.watch.stream import WatchStream
 
 PUTS = 1
 DELETES = 2
@@ -72,7 +69,7 @@ class Watcher(msgspec.Struct, eq=False):
     """A single watch on a stream."""
 
     watch_id: int
-    stream: WatchStream
+    stream: StreamState
     spec: Spec
     prefix: bytes
     """The encoded ``watch_id`` field."""
@@ -87,6 +84,45 @@ class Watcher(msgspec.Struct, eq=False):
     selection: Selection | None = None
     idle: bool = True
     """True if nothing has been sent during the current progress interval."""
+
+
+class StreamState:
+    """A stream as the hub sees it: its watchers and its sink."""
+
+    __slots__ = (
+        "blocked",
+        "closed",
+        "compacted",
+        "notify_period",
+        "sink",
+        "unsynced",
+        "watchers",
+    )
+
+    def __init__(self, sink: WatchSink, notify_period: float) -> None:
+        self.sink = sink
+        self.notify_period = notify_period
+        """Seconds between progress notifications, including this stream's jitter."""
+        self.closed = False
+        self.watchers: dict[int, Watcher] = {}
+        self.blocked: dict[Watcher, None] = {}
+        """Watchers waiting for the sink to become writable."""
+        self.compacted: set[int] = set()
+        """The IDs of watchers that a compaction has canceled, but the client has not."""
+        self.unsynced = 0
+        """Number of watchers that are not LIVE."""
+
+    def writable(self) -> bool:
+        return self.sink.writable()
+
+    def send_if_open(self, header_revision: int, body: bytes) -> None:
+        if not self.closed:
+            self.sink.send(header_revision, body)
+
+    def send_compacted(self, watcher: Watcher, fields: bytes) -> None:
+        """Report a watcher as canceled, with ``encode.compacted_fields``."""
+        self.compacted.add(watcher.watch_id)
+        self.send_if_open(0, watcher.prefix + fields)
 
 
 class Selection(msgspec.Struct, eq=False):

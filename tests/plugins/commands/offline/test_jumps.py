@@ -125,7 +125,7 @@ def test_jump_gives_the_rows_that_its_backup_gives(backup, tmp_path):
     """A member that was filled from a backup file must compare as equal."""
 
     def rows(replica):
-        replica.store.flush()
+        replica.store.flushes.flush()
         with replica.backend.snapshot() as view:
             names = [name for name in ROW_KEYSPACES if name not in SYSTEM_KEYSPACES]
             return [[*view.scan(name, b"", None)] for name in names]

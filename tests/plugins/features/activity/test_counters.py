@@ -26,8 +26,8 @@ def test_key_count():
         if random.random() < 0.1:
             if job:
                 job.run()
-                store.end_flush(job)
-            job = None if job else store.begin_flush()
+                store.flushes.end(job)
+            job = None if job else store.flushes.begin()
         assert count_keys(store.layers) == len(store.range(RangeQuery(b"0", b"a")).kvs)
     store.suspend()
     assert count_keys(store.layers) is None

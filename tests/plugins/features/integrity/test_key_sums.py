@@ -36,10 +36,10 @@ def change(store, random):
 
 
 def flushed_sums(store):
-    store.flush()
+    store.flushes.flush()
     while store.compaction_pending():
         store.compaction_step()
-        store.flush()
+        store.flushes.flush()
     sums = KeySums(store.revision, store.compact_revision)
     sums.read(store.layers.snapshot)
     return sums.live, sums.history
@@ -59,7 +59,7 @@ def test_flush_timing(tmp_path, monkeypatch, seed):
         requested.append(KeySums(lazy.revision, lazy.compact_revision))
         lazy.layers.active.key_sums.append(requested[-1])
         if step % 10 == 9:
-            lazy.flush()
+            lazy.flushes.flush()
     assert [(sums.live, sums.history) for sums in requested] == expected
     assert len(set(expected)) > 30
 
@@ -74,10 +74,10 @@ def test_etcds_format(tmp_path, seed):
         for _ in range(12):
             change(store, random)
         store.compact(store.revision - random.randrange(4))
-        store.flush()
+        store.flushes.flush()
         for _ in range(seed):
             store.compaction_step()
-    store.flush()
+    store.flushes.flush()
     view, backend = StoreView(store.layers.snapshot), open_backend("memory", tmp_path)
     with LogLoader(backend, tmp_path) as loader:
         for rows in view.log_batches():

@@ -86,8 +86,10 @@ def test_timeouts_do_not_end_the_wait(tmp_path, clock, monkeypatch, keys_min):
     monkeypatch.setattr(mass_expiry, "KEYS_MIN", keys_min)
     monkeypatch.setattr(MemberSettings, "request_timeout_s", 0.0)
     monkeypatch.setattr(
-        "revstore_member.state.mvcc.store.Store.overloaded",
-        lambda store: bool(store.layers.active.events or store.layers.flushing),
+        "revstore_member.state.mvcc.flushes.Flushes.overloaded",
+        lambda self: bool(
+            self._head.layers.active.events or self._head.layers.flushing
+        ),
     )
     with revstore.open(tmp_path, heartbeat_s=0.001, flush_interval_s=0.01) as store:
         assert [pair.key for pair in store.range()] == lasting

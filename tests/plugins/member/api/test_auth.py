@@ -26,7 +26,7 @@ def tokens(member: FakeMember) -> dict[str, str]:
 
 def test_auth_state_survives_reopen(member: FakeMember, tokens: dict[str, str]) -> None:
     """Users, roles and the enabled flag survive a flush and reopen."""
-    member.store.flush()
+    member.store.flushes.flush()
     revision = member.auth.revision
     reopened = Store(member.backend)
     auth = AuthStore(reopened, clock=member.clock, random=Random(1))

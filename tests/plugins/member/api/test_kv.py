@@ -223,7 +223,7 @@ def test_physical_compaction_waits(member: FakeMember) -> None:
     """A physical compaction responds only after all rows are deleted."""
     for _ in range(3000):
         member.put(b"a")
-    member.store.flush()
+    member.store.flushes.flush()
     request = r.CompactionRequest(revision=2900, physical=True)
     call = member.begin("KV/Compact", request)
     assert call.outcome is None
@@ -232,8 +232,8 @@ def test_physical_compaction_waits(member: FakeMember) -> None:
         if call.outcome is not None:
             break
         member.turn()
-        if member.store.needs_flush(0.0):
-            member.store.flush()
+        if member.store.flushes.is_due(0.0):
+            member.store.flushes.flush()
     assert member.store.removed_revision == 2900, "later compactions do not delay it"
     response = r.CompactionResponse.FromString(call.result())
     assert response.header.revision == 3001
@@ -279,7 +279,7 @@ def test_stream_builds_a_large_message_in_steps(member: FakeMember) -> None:
 def test_stream_skips_newer_keys_in_steps(member: FakeMember) -> None:
     """Keys that did not exist at the revision produce no rows, but still end a step."""
     fill(member, 3000)
-    member.store.flush(sync=False)
+    member.store.flushes.flush(sync=False)
     stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING, revision=2))
     assert not stream.queue
     (response,) = member.drain(stream, r.RangeStreamResponse)

@@ -50,7 +50,7 @@ def test_snapshot_is_point_in_time(member: FakeMember, tmp_path: Path) -> None:
     for number in range(200):
         member.put(b"key%06d" % number, b"new")
     member.rpc("KV/Compact", revision=5100)
-    member.store.flush()
+    member.store.flushes.flush()
     path = tmp_path / "db"
     responses = member.drain(stream, r.SnapshotResponse)
     path.write_bytes(b"".join(message.blob for message in responses))

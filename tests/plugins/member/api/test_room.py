@@ -86,10 +86,10 @@ def test_waiting_read_does_not_block_compaction(filled: FakeMember, shape: str) 
     assert call.outcome is None
     run(filled, room, "Put", r.PutRequest(key=b"k000", value=b"new" + VALUE))
     revision = filled.store.revision
-    filled.store.flush()
+    filled.store.flushes.flush()
     run(filled, room, "Compact", r.CompactionRequest(revision=revision, physical=True))
     for _ in range(5):
-        filled.store.flush()
+        filled.store.flushes.flush()
         settle(filled)
     assert filled.store.removed_revision == revision
     room.open()

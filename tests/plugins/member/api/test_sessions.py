@@ -72,4 +72,4 @@ def test_responses_match_etcd(member: FakeMember, session: Path, flush: bool) ->
         requests = [match for line in lines if (match := REQUEST.match(line))]
         assert replay(member, requests, tokens) == lines[len(requests) :], block
         if flush:
-            member.store.flush()
+            member.store.flushes.flush()

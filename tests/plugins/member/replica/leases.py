@@ -34,4 +34,4 @@ def grant(member: VirtualMember, ttl: int = 20, lease_id: int = LEASE) -> None:
 def exists_after(cluster: VirtualCluster, seconds: float) -> list[bool]:
     """Advance the clock and return whether each running member has the lease."""
     cluster.advance(seconds)
-    return [member.replica.store.lease_exists(LEASE) for member in cluster.up]
+    return [member.replica.store.system.lease_exists(LEASE) for member in cluster.up]

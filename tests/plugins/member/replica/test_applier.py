@@ -16,6 +16,7 @@ from revstore_member.state.mvcc.reads.query import RangeQuery
 from revstore_member.state.mvcc.reads.view import MidTxnView
 from revstore_member.state.mvcc.writes import layers, write
 from revstore_member.state.requests import Tag
+from revstore_member.state.watch.stream import WatchStream
 from tests.support.lease_keys import lease_keys
 from tests.support.members.virtual_shell import VirtualShell
 from tests.support.members.watch_sink import Sink
@@ -102,7 +103,9 @@ def test_put_overtakes_deferred_work(shell: VirtualShell, name: str) -> None:
 def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
     """A live watcher gets previous values even if a compaction follows immediately."""
     replica, sink = shell.replica, Sink()
-    replica.hub.open_stream(sink).create(r.WatchCreateRequest(**ALL_KEYS, prev_kv=True))
+    WatchStream(replica.hub, sink).create(
+        r.WatchCreateRequest(**ALL_KEYS, prev_kv=True)
+    )
     begin(shell, Tag.DELETE_RANGE, DELETE)
     request = r.CompactionRequest(revision=replica.store.revision)
     compacted = begin(shell, Tag.COMPACTION, request)

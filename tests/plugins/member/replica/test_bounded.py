@@ -94,8 +94,8 @@ def member(request: pytest.FixtureRequest) -> Iterator[FakeMember]:
             txn.put(b"key%06d" % number, b"%d" % (number * 7919 % KEYS), LEASE)
             txn.commit()
         if not half or request.param == "all":
-            member.store.system_put("cluster", b"a", b"")
-            member.store.flush()
+            member.store.system.put("cluster", b"a", b"")
+            member.store.flushes.flush()
     yield member
     member.close()
 

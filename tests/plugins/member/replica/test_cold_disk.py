@@ -37,7 +37,7 @@ def filled(store, lease=0):
     for key in KEYS:
         txn.put(key, b"new", lease)
     txn.commit()
-    store.flush()
+    store.flushes.flush()
     store.get(KEYS[0], revision)
     return revision
 

@@ -4,13 +4,14 @@ import pytest
 
 from revstore.proto import rpc_pb2
 from revstore_member.replica.mode import Mode
+from revstore_member.state.watch.stream import WatchStream
 from tests.support.members.watch_sink import Sink
 
 
 def put_and_ask_for_progress(shell, mode):
     """Return a watcher's sink, as of the moment when the put has its result."""
     replica, sink = shell.serve(mode=mode), Sink()
-    stream = replica.hub.open_stream(sink)
+    stream = WatchStream(replica.hub, sink)
     stream.create(rpc_pb2.WatchCreateRequest(key=b"k"))
     sink.take()
     results = shell.put(b"k")

@@ -165,7 +165,7 @@ def test_lagging_follower_can_renew(cluster: VirtualCluster) -> None:
     """A follower forwards a renewal even before applying the grant (etcd #13932)."""
     cluster.drop_raft_messages_to("b")
     grant(cluster["a"])
-    assert not cluster["b"].replica.store.lease_exists(LEASE)
+    assert not cluster["b"].replica.store.system.lease_exists(LEASE)
     client = KeepAliveStream(cluster["b"])
     cluster.settle()
     assert client.responses() == [(LEASE, 20)]

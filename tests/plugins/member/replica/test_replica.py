@@ -116,7 +116,7 @@ def test_expired_lease_is_revoked(shell: VirtualShell) -> None:
     assert shell.replica.store.get(b"k") is not None
     shell.advance(3.0)
     assert shell.replica.store.get(b"k") is None
-    assert not shell.replica.store.lease_exists(7)
+    assert not shell.replica.store.system.lease_exists(7)
 
 
 def test_leases_are_extended_after_a_restart(shell: VirtualShell) -> None:
@@ -127,9 +127,9 @@ def test_leases_are_extended_after_a_restart(shell: VirtualShell) -> None:
     shell.crash()
     shell.serve()
     shell.advance(4.5)
-    assert shell.replica.store.lease_exists(7)
+    assert shell.replica.store.system.lease_exists(7)
     shell.advance(4.0)
-    assert not shell.replica.store.lease_exists(7)
+    assert not shell.replica.store.system.lease_exists(7)
 
 
 def test_nospace_alarm_rejects_puts(shell: VirtualShell) -> None:
@@ -173,7 +173,7 @@ def test_unsynced_entries_are_not_purged(shell: VirtualShell) -> None:
         shell.clock.time += 0.2
         shell.replica.tick()
         shell.settle()
-    recovered = shell.replica.store.durable_index
+    recovered = shell.replica.store.flushes.durable_index
     assert recovered >= 80
     assert shell.replica.wal.first_index() <= recovered - 5
     shell.crash()

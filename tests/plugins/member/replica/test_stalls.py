@@ -40,8 +40,8 @@ def stalled(member: VirtualMember, part: Part = Part.LOG) -> Iterator[None]:
         else:
             stack.enter_context(mock.patch.object(member, "run_thread_work"))
         if part is Part.APPLY:
-            full = mock.patch.object(type(replica.store), "overloaded", autospec=True)
-            stack.enter_context(full).side_effect = lambda s: s is replica.store
+            full = mock.patch.object(replica.store.flushes, "overloaded")
+            stack.enter_context(full).return_value = True
         replica.flusher.sync_soon()
         yield
 

@@ -6,6 +6,7 @@ from revstore.proto import rpc_pb2 as r
 from revstore_member.replica.mode import Mode
 from revstore_member.state.requests import Tag
 from revstore_member.state.watch.options import WatchOptions
+from revstore_member.state.watch.stream import WatchStream
 from tests.support.members.watch_sink import Sink
 
 VALUE = bytes(20_000)
@@ -27,7 +28,7 @@ def write(shell, count, value=VALUE):
 
 
 def watch(shell, count=1, capacity=None, **fields):
-    stream = shell.replica.hub.open_stream(sink := Sink(capacity))
+    stream = WatchStream(shell.replica.hub, sink := Sink(capacity))
     for _ in range(count):
         stream.create(r.WatchCreateRequest(key=b"k", **fields))
     return sink

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from revstore.interfaces.backend import Pair, Snapshot
+from revstore.interfaces.backend import Snapshot
 from revstore_member.state.mvcc.bulk.batches import RowBatch
 from revstore_member.state.mvcc.checks.checked_view import checked_view
 from revstore_member.state.mvcc.history.changes_reader import log_batches
@@ -45,17 +45,7 @@ class StoreView:
         """See ``changes_reader.log_batches``."""
         return log_batches(self._snapshot)
 
-    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
-        """See ``Store.system_get``."""
-        return self.system.get(keyspace, key)
-
-    def system_scan(
-        self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
-    ) -> list[Pair]:
-        """See ``Store.system_scan``."""
-        return self.system.scan(keyspace, lo, hi)
-
     def lease_keys(self, lease: int) -> list[bytes]:
         """Return the keys that are attached to a lease, sorted."""
-        pairs = self.system_scan(LEASE_KEY, *lease_key_bounds(lease))
+        pairs = self.system.scan(LEASE_KEY, *lease_key_bounds(lease))
         return [key[8:] for key, _ in pairs]

@@ -20,8 +20,6 @@ from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, Layers
 class SystemTables:
     """Reads and writes the system keyspaces. Reads may raise StorageError."""
 
-    __slots__ = ("_layers",)
-
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
 

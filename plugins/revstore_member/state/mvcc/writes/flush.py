@@ -60,7 +60,7 @@ _get_key = itemgetter(0)
 
 
 class FlushJob:
-    """One flush: created by ``Store.begin_flush``, completed by ``Store.end_flush``."""
+    """One flush: created by ``Flushes.begin``, completed by ``Flushes.end``."""
 
     __slots__ = (
         "_backend",
@@ -84,7 +84,7 @@ class FlushJob:
         self.state = state
         self.durability = durability
         self.error: BaseException | None = None
-        """Any exception from ``run``, for ``end_flush`` to re-raise."""
+        """Any exception from ``run``, for ``Flushes.end`` to re-raise."""
         self.write_s = 0.0
         """How long the backend took to write the batch."""
         self.puts = 0

@@ -110,7 +110,7 @@ class Overlay:
         return self.size - self.without_prev_size + self.moved + events * _EVENT_BYTES
 
     def free(self) -> Steps[None]:
-        """Release the memory after ``Store.end_flush``."""
+        """Release the memory after ``Flushes.end``."""
         yield from clear(self._history, self.records, *self.system.values())
         yield from clear(self._sorted, self.preds, self.events)
         yield from clear(*self._sorted_system.values())

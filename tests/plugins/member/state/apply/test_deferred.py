@@ -21,6 +21,7 @@ from revstore_member.state.plans import plan_compare
 from revstore_member.state.requests import Tag
 from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.options import WatchOptions
+from revstore_member.state.watch.stream import WatchStream
 from tests.support.clock import ManualClock
 from tests.support.lease_keys import lease_keys
 from tests.support.members.fake import FakeMember
@@ -128,7 +129,7 @@ class MemberPair:
         )
         self.sinks.append((Sink(), Sink()))
         for hub, sink in zip((self.eager.hub, self.hub), self.sinks[-1], strict=True):
-            hub.open_stream(sink).create(create)
+            WatchStream(hub, sink).create(create)
 
     def resume(self) -> bool:
         """Run one step of all deferred work; return True if any remains."""
@@ -145,10 +146,10 @@ class MemberPair:
     def begin_or_end_flush(self) -> None:
         job, self.flush = self.flush, None
         if job is None:
-            self.flush = self.lazy.store.begin_flush()
+            self.flush = self.lazy.store.flushes.begin()
         else:
             job.run()
-            self.lazy.store.end_flush(job)
+            self.lazy.store.flushes.end(job)
 
     def finish(self) -> None:
         while self.resume():
@@ -208,7 +209,7 @@ def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -
             request = rpc_pb2.CompactionRequest(revision=store.revision)
             machine.apply(Tag.COMPACTION, request, None)
         if random.random() < 0.5:
-            store.flush()
+            store.flushes.flush()
         for compare in map(plan_compare, compares):
             decision = finish(machine.prescans.decide(store.view(), compare))
             expected = finish(comparisons.all_hold(store.view(), [compare]))

@@ -191,7 +191,9 @@ def test_local_fault_in_a_group(
 ) -> None:
     """The member stops; only the puts before the fault are applied and succeed."""
     store, applied = shell.replica.store, shell.replica.applied
-    monkeypatch.setattr(store, "lease_exists", Mock(side_effect=StorageError("EIO")))
+    monkeypatch.setattr(
+        store.system, "lease_exists", Mock(side_effect=StorageError("EIO"))
+    )
     puts = [rpc_pb2.PutRequest(key=b"k", lease=lease) for lease in (0, 0, 7, 0)]
     calls = put_together(shell, puts)
     assert [type(call.outcome) for call in calls] == [bytes, bytes, ApiError, ApiError]

@@ -165,7 +165,7 @@ def test_small_and_large_execution_agree(monkeypatch):
             if random.random() < 0.2:
                 quick.store.layers.prefetch(random.sample(KEYS, random.randrange(5)))
             if random.random() < 0.2:
-                quick.store.flush()
+                quick.store.flushes.flush()
             result = quick.apply(Tag.TXN, plan, None)
             with monkeypatch.context() as patched:
                 patched.setattr(txn, "is_small", lambda plan: False)

@@ -184,7 +184,7 @@ def test_unvalidated_requests_are_safe(seed: int) -> None:
         if isinstance(outcome(apply, store, request), ApiError):
             assert state(store) == before, (seed, request)
         if random.random() < 0.2:
-            store.flush()
+            store.flushes.flush()
 
 
 def validate(request: rpc_pb2.TxnRequest, max_ops: int = 128) -> ApiError | None:

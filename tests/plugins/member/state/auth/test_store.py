@@ -33,7 +33,7 @@ OTHER_HASH = to_wire(b"$2a$04$" + b"b" * 53)
 
 
 def rows(member: FakeMember) -> list[tuple[bytes, bytes]]:
-    return member.store.system_scan(AUTH)
+    return member.store.system.scan(AUTH)
 
 
 def test_every_auth_request_has_a_handler() -> None:
@@ -187,9 +187,9 @@ def test_deleted_user_has_no_permissions(member: FakeMember) -> None:
 
 def install_snapshot(member: FakeMember, source: FakeMember) -> None:
     for key, _ in rows(member):
-        member.store.system_delete(AUTH, key)
+        member.store.system.delete(AUTH, key)
     for key, value in rows(source):
-        member.store.system_put(AUTH, key, value)
+        member.store.system.put(AUTH, key, value)
     member.auth.reload()
     assert member.auth.revision == source.auth.revision
 

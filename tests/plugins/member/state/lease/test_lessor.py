@@ -75,7 +75,7 @@ class Leases:
 
     def rows(self) -> dict[int, tuple[int, int]]:
         """Return the stored TTL and remaining TTL by lease ID."""
-        rows = [LeaseRow.FromString(row) for _, row in self.store.system_scan(LEASE)]
+        rows = [LeaseRow.FromString(row) for _, row in self.store.system.scan(LEASE)]
         return {row.ID: (row.TTL, row.RemainingTTL) for row in rows}
 
     def advance(self, seconds: float) -> None:
@@ -100,7 +100,7 @@ def test_grant_is_stored_without_new_revision(leases: Leases) -> None:
     assert leases.grant(42, 100) == 100
     assert leases.rows() == {42: (100, 0)}
     assert leases.store.revision == 1
-    assert leases.store.lease_exists(42)
+    assert leases.store.system.lease_exists(42)
 
 
 @pytest.mark.parametrize("requested", [0, -5, 1, 2])
@@ -119,7 +119,7 @@ def test_negative_ids(leases: Leases) -> None:
     assert lease_ids(leases.open_lessor()) == [-3]
     leases.revoke(-3)
     assert leases.store.get(b"a") is None
-    assert not leases.store.lease_exists(-3)
+    assert not leases.store.system.lease_exists(-3)
 
 
 @pytest.mark.parametrize("flushes", list(product((False, True), repeat=2)))
@@ -130,10 +130,10 @@ def test_puts_see_grants_and_revocations(leases: Leases, flushes) -> None:
         assert outcome(apply_put, leases.store, request) == errors.LEASE_NOT_FOUND
         leases.grant(7, 100)
         if flushes[0]:
-            leases.store.flush()
+            leases.store.flushes.flush()
         apply_put(leases.store, request)
         if flushes[1]:
-            leases.store.flush()
+            leases.store.flushes.flush()
         leases.revoke(7)
 
 

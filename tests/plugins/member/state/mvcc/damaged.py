@@ -37,12 +37,12 @@ def change(store, random: Random, keys):
 def populate(backend, keys):
     store, random = Store(backend), Random(keys)
     ClusterState(store).set_conf_state(ConfState(voters=(1,)))
-    store.system_put(tables.LEASE, tables.lease_key_prefix(7), b"\x08\x07\x10\x09")
+    store.system.put(tables.LEASE, tables.lease_key_prefix(7), b"\x08\x07\x10\x09")
     for number in range(keys):
         put(store, key_of(number), b"first value %04d" % number * 5)
     for _ in range(keys):
         change(store, random, keys)
-    store.flush()
+    store.flushes.flush()
     store.close()
 
 
@@ -69,9 +69,9 @@ def reads(store, keys):
         **{f"old {n}": partial(store.get, key_of(n), old) for n in range(0, keys, 3)},
         "events": partial(store.events, 2, 10**6, 10**9),
         "hash": store.hash_kv,
-        "lease": partial(store.lease_exists, 7),
+        "lease": partial(store.system.lease_exists, 7),
         "lease keys": partial(lease_keys, store),
-        "members": partial(store.system_scan, tables.CLUSTER),
+        "members": partial(store.system.scan, tables.CLUSTER),
     }
 
 

@@ -14,5 +14,5 @@ def open_filled(path, kind="lmdb"):
     store = Store(PluginManager().make_backend(kind, path, KEYSPACES, options))
     for key in KEYS * 2:
         put(store, key)
-    store.flush()
+    store.flushes.flush()
     return store

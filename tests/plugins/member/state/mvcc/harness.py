@@ -106,7 +106,7 @@ class Harness:
                     assert store.get(decode_key(row)) == row
                 for lease, keys in leases.items():
                     assert lease_keys(store, lease) == keys
-                assert store.begin_flush() is None
+                assert store.flushes.begin() is None
                 assert store.drain_events() == []
         finally:
             store.half_applied = False
@@ -114,17 +114,17 @@ class Harness:
 
     def begin_flush(self) -> None:
         if self.job is None:
-            self.job = self.store.begin_flush(sync=self.random.random() < 0.3)
+            self.job = self.store.flushes.begin(sync=self.random.random() < 0.3)
 
     def end_flush(self) -> None:
         if self.job is not None:
             self.job.run()
-            self.store.end_flush(self.job)
+            self.store.flushes.end(self.job)
             self.job = None
 
     def flush(self) -> None:
         self.end_flush()
-        self.store.flush()
+        self.store.flushes.flush()
 
     def crash(self, *, reopen: bool = False) -> None:
         """Drop unflushed changes, then replay them from the log."""
@@ -204,7 +204,7 @@ class Harness:
         self.check_chunks(self.readable_revision(), 2)
         live = self.model.now()
         for lease in self.model.leases:
-            assert self.store.lease_exists(lease)
+            assert self.store.system.lease_exists(lease)
             keys = [key for key, kv in live.items() if kv.lease == lease]
             assert lease_keys(self.store, lease) == keys
 

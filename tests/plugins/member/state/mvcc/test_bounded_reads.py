@@ -44,7 +44,7 @@ def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
                 txn.delete_key(key)
         txn.commit()
     expected = [(e.revision, e.sub, e.key, e.deleted) for e in store.drain_events()]
-    store.flush()
+    store.flushes.flush()
     reader, actual, position = LogReader(), [], (0, 0)
     while position[0] <= 99:
         with patch.object(changes, "read_batch", wraps=changes.read_batch) as spy:
@@ -59,7 +59,7 @@ def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
     """A revision's index may be older than the read view."""
     put_together(store, KEYS)
     put_together(store, KEYS[110:])
-    store.flush()
+    store.flushes.flush()
     reader = LogReader()
     _, position = reader.read(store.layers.snapshot, (2, 0), 2, 101)
     assert position == (2, 101)
@@ -78,8 +78,8 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
         if random.random() < 0.2:
             if job is not None:
                 job.run()
-                store.end_flush(job)
-            job = store.begin_flush()
+                store.flushes.end(job)
+            job = store.flushes.begin()
         a, b, c, d = sorted(random.sample(keys, 4))
         allowed = RangeSet([(a, b), (c, random.choice([d, None]))])
         expected = not all(map(allowed.covers_key, lease_keys(store, 1)))
@@ -89,7 +89,7 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
 def test_lease_check_skips_permitted_keys(store: Store) -> None:
     """A permitted range costs one seek, however many keys it has."""
     put_together(store, KEYS[::2], lease=1)
-    store.flush()
+    store.flushes.flush()
     put_together(store, KEYS[1::2], lease=1)
     next_gap = Mock(wraps=RangeSet([(b"0", b"9")]).next_gap)
     assert not find_lease_key_outside(store, 1, next_gap)
@@ -108,7 +108,7 @@ def test_counts_skip_unflushed_updates(store: Store, monkeypatch) -> None:
     """Only creations and deletions use up a step of a count."""
     monkeypatch.setattr(layers, "COUNT_KEYS", 4)
     put_together(store, KEYS[1:])
-    store.flush()
+    store.flushes.flush()
     put_together(store, KEYS)
     delete(store, KEYS[9])
     for revision, count in ((None, 199), (store.revision - 1, 200)):

@@ -68,7 +68,7 @@ def test_a_lost_change_falsifies_no_other(lost):
     store = memory_store()
     for write in (put, delete, put, put):
         write(store, b"key")
-    store.flush()
+    store.flushes.flush()
     events, _ = store.events(2, 9, 999)
     (rows,) = store.layers.snapshot.scan(CHANGES, b"", None)
     set_row(store.backend.engine, CHANGES, rows[lost][0], None)
@@ -83,7 +83,7 @@ def test_a_lost_change_falsifies_no_other(lost):
 def test_installation_ends_a_hash(store):
     """A hash never continues in the contents that have replaced its own."""
     put_keys(store, *KEYS[:9])
-    store.flush()
+    store.flushes.flush()
     steps = store.hash_kv_steps(0, rows=1)
     next(steps)
     store.suspend()
@@ -97,7 +97,7 @@ def test_many_versions_cost_few_lookups():
     store = memory_store()
     for _ in range(64):
         put_keys(store, *KEYS[:20])
-    store.flush()
+    store.flushes.flush()
     get_many = CheckedView.get_many
     with patch.object(CheckedView, "get_many", autospec=True) as spy:
         spy.side_effect = get_many
@@ -112,7 +112,7 @@ def test_compaction_gains_on_writes(monkeypatch):
     for _ in range(10):
         put_keys(store, *KEYS[:100])
     store.compact(store.revision)
-    store.flush()
+    store.flushes.flush()
     put_keys(store, *KEYS[:100])
     while store.compaction_step():
         pass
@@ -127,8 +127,8 @@ def test_compaction_fits_the_disks_flushes(monkeypatch, room_share, deletes):
     for _ in range(10):
         put_keys(store, *KEYS[:100])
     store.compact(store.revision)
-    store.flush()
-    store.flush_limits.scale(room_share, room_share)
+    store.flushes.flush()
+    store.flushes.limits.scale(room_share, room_share)
     while store.compaction_step():
         pass
     assert len(store.layers.active.compacted[CHANGES]) == deletes

@@ -117,13 +117,13 @@ def test_intact_rows_that_do_not_add_up(engine, kind):
     key = key_of(KEYS)
     with closing(Store(engine)) as store:
         put(store, key, b"old")
-        store.flush()
+        store.flushes.flush()
         old = dict(contents(engine, (CURRENT,))[CURRENT])[key]
         if kind == "returned":
             damaged.delete(store, key)
         else:
             put(store, key, b"new")
-        store.flush()
+        store.flushes.flush()
     set_row(engine, CURRENT, key, None if kind == "lost" else old)
     assert all(type(a) is CorruptionError for a in answers(exports(engine)).values())
     assert [finding.keyspace for finding in damaged.scrub(engine)] == [CURRENT]
@@ -242,7 +242,7 @@ def test_history_that_points_to_itself(engine):
     with closing(Store(engine)) as store:
         put(store, b"k")
         revision = put(store, b"k")
-        store.flush()
+        store.flushes.flush()
     row = encode_kv(b"k", revision, revision, 2, b"", 0)
     write_pairs(checked(engine), REPLACED, [(tables.put_key(revision, b"k"), row)])
     store = Store(engine)

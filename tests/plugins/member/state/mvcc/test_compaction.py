@@ -40,9 +40,9 @@ def count_rows(backend: Backend, keyspace: str = CHANGES) -> int:
 
 def compact_until_blocked(store: Store) -> None:
     store.compact(store.revision)
-    store.flush()
+    store.flushes.flush()
     while store.compaction_step():
-        store.flush()
+        store.flushes.flush()
     assert store.compaction_pending(), "should be waiting for the reader"
 
 
@@ -105,10 +105,10 @@ def test_revision_never_decreases(backend: Backend) -> None:
     put_keys(store, b"a", b"b", b"c")
     revision = delete(store, b"a", b"\x00")
     store.compact(revision)
-    store.flush()
+    store.flushes.flush()
     for _ in range(3):
         store.compaction_step()
-        store.flush()
+        store.flushes.flush()
         store.close()
         store = Store(backend)
         assert (store.revision, store.compact_revision) == (revision, revision)
@@ -143,7 +143,7 @@ def test_work_is_proportional_to_changes(monkeypatch: pytest.MonkeyPatch) -> Non
     compact(store)
     put(store, b"000001", value=b"2")
     delete(store, b"000002")
-    store.flush()
+    store.flushes.flush()
     store.close()
     rows: list[object] = []
     view = backend.snapshot
@@ -183,7 +183,7 @@ def test_step_is_bounded() -> None:
     for number in range(100):
         put(store, b"key", value=b"%d" % number)
     store.compact(store.revision)
-    store.flush()
+    store.flushes.flush()
     assert sum(iter(store.compaction_step, False)) >= 100 // 10
 
 
@@ -221,7 +221,7 @@ def test_scan_seeks_past_many_versions(store: Store) -> None:
     for number in range(2500):
         put(store, b"m", value=b"%d" % number)
     delete(store, b"m")
-    store.flush()
+    store.flushes.flush()
     for revision in (2, 3, 1500, 2502, 2503):
         result = store.range(all_keys(revision))
         values = {kv.key: kv.value for kv in map(decode_kv, result.kvs)}

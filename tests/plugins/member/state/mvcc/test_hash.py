@@ -62,7 +62,7 @@ def test_hashes_match_etcd(backend: Backend, flush: bool) -> None:
     store = Store(backend)
     write_history(store)
     if flush:
-        store.flush()
+        store.flushes.flush()
     assert {
         revision: store.hash_kv(revision).hash for revision in UNCOMPACTED
     } == UNCOMPACTED
@@ -118,7 +118,7 @@ def test_hash_job_is_isolated(store: Store) -> None:
     for _ in check():
         put(store, b"b", b"later")
         store.compact(store.revision)
-        store.flush()
+        store.flushes.flush()
         store.compaction_step()
 
 
@@ -147,11 +147,11 @@ def test_unflushed_compaction_does_not_change_hash(store: Store) -> None:
         put(store, key)
     store.compact(4)
     expected = store.hash_kv(5)
-    store.flush()
+    store.flushes.flush()
     while store.compaction_pending():
         assert store.compaction_step() or not store.compaction_pending()
     assert store.hash_kv(5) == expected
-    store.flush()
+    store.flushes.flush()
     assert store.hash_kv(5) == expected
 
 
@@ -160,7 +160,7 @@ def test_full_hash_covers_every_keyspace(store: Store) -> None:
     seen = {hash_all(store)}
     write_history(store)
     seen.add(hash_all(store))
-    store.system_put("auth", b"user", b"row")
+    store.system.put("auth", b"user", b"row")
     seen.add(hash_all(store))
     assert len(seen) == 3
 
@@ -169,7 +169,7 @@ def test_rows_are_read_only_in_jobs(store: Store) -> None:
     """The steps themselves read no rows, so a cold disk cannot stall the loop."""
     compact(store, put_keys(store, b"z", *(b"k%d" % n for n in range(200))))
     delete(store, b"k", b"l")
-    store.flush()
+    store.flushes.flush()
     put(store, b"z")
     steps = store.hash_kv_steps(0)
     reads = dict.fromkeys(("get", "get_many", "scan", "_scan", "_seed"))

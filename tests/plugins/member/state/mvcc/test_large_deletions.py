@@ -26,7 +26,7 @@ def filled_store(prefixes, key_bytes=8, **options):
     store = memory_store(**LIMITS, **options)
     for prefix in prefixes:
         put_keys(store, *(b"%c%0*d" % (prefix, key_bytes, n) for n in range(KEYS)))
-    store.flush()
+    store.flushes.flush()
     return store
 
 
@@ -38,7 +38,7 @@ def delete_prefix(store, prefix):
 def accepted_puts(store):
     """Put keys until the store makes writes wait; return their number."""
     for count in range(10_000):
-        if store.overloaded():
+        if store.flushes.overloaded():
             return count
         put(store, b"~")
     raise AssertionError("unflushed writes are not limited")
@@ -53,9 +53,9 @@ def test_writes_go_on_while_deletions_are_expanded_and_flushed(key_bytes):
             delete_prefix(store, prefix)
         while store.expanding:
             store.expand_step()
-            assert not store.overloaded()
-        store.begin_flush()
-        assert not store.overloaded()
+            assert not store.flushes.overloaded()
+        store.flushes.begin()
+        assert not store.flushes.overloaded()
     assert accepted_puts(store) > 2 * LIMITS["overlay_events_max"]
 
 
@@ -63,11 +63,11 @@ def test_writes_go_on_during_the_flush_of_an_immediate_deletion():
     """Without range tombstones, only a second large deletion waits for the flush."""
     store = filled_store(b"abc")
     delete_prefix(store, ord("a"))
-    store.begin_flush()
-    assert not store.overloaded()
+    store.flushes.begin()
+    assert not store.flushes.overloaded()
     delete_prefix(store, ord("b"))
     delete_prefix(store, ord("c"))
-    assert store.overloaded()
+    assert store.flushes.overloaded()
 
 
 def test_endless_deletions_wait_for_a_flush(monkeypatch):
@@ -75,11 +75,11 @@ def test_endless_deletions_wait_for_a_flush(monkeypatch):
     monkeypatch.setattr(write, "_TOMBSTONES_MAX", 2)
     store = filled_store(b"abc", range_tombstones=True)
     for prefix in b"abc":
-        assert not store.overloaded()
+        assert not store.flushes.overloaded()
         delete_prefix(store, prefix)
         while store.expanding:
             store.expand_step()
-    assert store.overloaded()
+    assert store.flushes.overloaded()
 
 
 def test_range_tombstones_cost_other_ranges_nothing():

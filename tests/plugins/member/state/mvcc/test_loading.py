@@ -60,7 +60,7 @@ def test_loaded_rows_equal_flushed_rows(backend, tmp_path, seed):
             txn = source.begin()
             txn.put(b"often", b"", 0)
             txn.commit()
-        source.flush()
+        source.flushes.flush()
         view = StoreView(source.layers.snapshot)
         log = [pair for rows in view.log_batches() for pair in rows.pairs()]
         with LogLoader(backend, tmp_path, progress.append) as loader:

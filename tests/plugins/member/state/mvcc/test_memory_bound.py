@@ -25,15 +25,15 @@ def fresh_process(pytestconfig):
 def peak_behind_a_stuck_flush(keys, value_bytes):
     store = memory_store(flush_bytes=FLUSH_BYTES, flush_events=FLUSH_BYTES // 640)
     put(store, b"allocates the key filter, whose size is fixed")
-    store.flush()
+    store.flushes.flush()
     job, count = None, 0
     tracemalloc.start()
     try:
-        while not store.overloaded():
+        while not store.flushes.overloaded():
             put(store, b"%032d" % (count % keys), bytes(value_bytes))
             count += 1
-            if job is None and store.needs_flush(0.0):
-                job = store.begin_flush()
+            if job is None and store.flushes.is_due(0.0):
+                job = store.flushes.begin()
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -62,7 +62,7 @@ def test_history_is_read_in_pages_of_bounded_size(value_bytes):
     """Backups and hashes get every change once, in pages near the size limit."""
     store = memory_store()
     revisions = [put(store, b"%d" % (n % 70), bytes(value_bytes)) for n in range(300)]
-    store.flush()
+    store.flushes.flush()
     with store.backend.snapshot() as snapshot:
         pages = [
             b.pairs() for b in changes_reader.log_batches(snapshot, bytes_max=4000)

@@ -88,13 +88,13 @@ def migrate(harness: Harness, make_backend: MakeBackend) -> None:
         for rows in view.log_batches():
             loader.add(rows)
         loader.finish(view.state)
-        leases = view.system_scan(LEASE)
+        leases = view.system.scan(LEASE)
     harness.close()
     harness.backend, harness.make_backend = target, make_backend
     harness.store = Store(target, harness.options)
     for key, value in leases:
-        harness.store.system_put(LEASE, key, value)
-    harness.store.flush()
+        harness.store.system.put(LEASE, key, value)
+    harness.store.flushes.flush()
 
 
 @pytest.mark.slow

@@ -45,7 +45,7 @@ def test_list_at_an_old_revision_counts_once(meter, start):
     store = meter.open_store()
     revision = put_keys(store, *KEYS)
     put_keys(store, *(b"other%d" % number for number in range(100)))
-    store.flush()
+    store.flushes.flush()
     meter.take()
     list(pages(store, revision, NEXT_STARTS[start]))
     assert meter.take().total() < 3 * len(KEYS)
@@ -63,7 +63,7 @@ def test_concurrent_lists_count_once_each(meter, monkeypatch):
     rows = 0
     for _ in range(len(KEYS) // PAGE):
         put(store, b"x")
-        store.flush()
+        store.flushes.flush()
         meter.take()
         for listing in lists:
             next(listing)
@@ -75,7 +75,7 @@ def test_list_of_the_newest_revision_keeps_its_counts_across_flushes(meter):
     """Keys are created and deleted in the range, and flushed, between the pages."""
     random, store, keys = Random(1), meter.open_store(), list(KEYS)
     put_keys(store, *keys)
-    store.flush()
+    store.flushes.flush()
     meter.take()
     rows = 0
     for step, _ in enumerate(pages(store, 0, keys=keys)):
@@ -84,7 +84,7 @@ def test_list_of_the_newest_revision_keeps_its_counts_across_flushes(meter):
         put(store, keys[-1])
         delete(store, keys.pop(random.randrange(len(keys))))
         keys.sort()
-        store.flush()
+        store.flushes.flush()
         meter.take()
     assert rows < 4 * len(KEYS)
 
@@ -104,7 +104,7 @@ def test_remembered_counts_are_exact(store, monkeypatch, seed):
         put_keys(store, *changed[1:])
         states[store.revision] = live = live - {changed[0]} | {*changed[1:]}
         if random.random() < 0.4:
-            store.flush()
+            store.flushes.flush()
         for _ in range(60):
             revision = random.choice(list(states)[-3:])
             lo, hi = random.choice(keys), random.choice([b"g", b"z", b"\0"])

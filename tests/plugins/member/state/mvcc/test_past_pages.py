@@ -31,7 +31,7 @@ def test_each_later_job_of_a_queue_costs_one_lookup(meter, updates):
             revision = store.revision
         if number >= waiting:
             delete(store, job(number - waiting))
-    store.flush()
+    store.flushes.flush()
     store.range(all_keys(revision))  # The first read of a keyspace audits it.
     meter.take()
     rows = store.range(all_keys(revision)).kvs
@@ -47,7 +47,7 @@ def test_deleted_keys_after_a_range_of_live_ones_are_not_read_for_every_page(met
     store = meter.open_store()
     revision = put_keys(store, *map(job, range(2 * JOBS)))
     delete(store, job(2 * JOBS - 300), b"r")
-    store.flush()
+    store.flushes.flush()
     store.range(all_keys(revision))
     meter.take()
     assert len(store.range(all_keys(revision)).kvs) == 2 * JOBS
@@ -60,7 +60,7 @@ def test_pages_of_large_deleted_values_are_bounded_in_bytes(meter):
     for number in range(100):
         revision = put(store, job(number), value)
     delete(store, b"q", b"r")
-    store.flush()
+    store.flushes.flush()
     store.get(job(0), revision)
     meter.take()
     sizes = []
@@ -87,7 +87,7 @@ def test_every_revision_reads_as_it_did(store, monkeypatch, seed, recreates):
         if choice >= 0.2:
             txn.put(key, b"%d" % number)
         states[txn.commit()] = store.range(all_keys(0)).kvs
-    store.flush()
+    store.flushes.flush()
     for revision, expected in states.items():
         for rows in (1, 3, 100):
             chunks = store.range_chunks(all_keys(revision), rows)

@@ -70,7 +70,7 @@ def test_hash_needs_no_lookups(store, seed):
     write(store, rng, 40)
     compact(store, rng.randint(2, store.revision))
     write(store, rng, 10)
-    store.flush()
+    store.flushes.flush()
     write(store, rng, 5)
     for revision in range(store.compact_revision + 1, store.revision + 1, 3):
         expected = by_lookups(store, revision)
@@ -84,7 +84,7 @@ def test_rows_may_move_during_the_scans(store, seed):
     """Rows that are replaced or compacted between jobs count exactly once."""
     rng = random.Random(seed)
     write(store, rng, 40)
-    store.flush()
+    store.flushes.flush()
     store.compact(store.revision - 10)
     write(store, rng, 3)
     expected = by_lookups(store)
@@ -98,14 +98,14 @@ def test_rows_may_move_during_the_scans(store, seed):
             break
         write(store, rng, 2)
         store.compaction_step()
-        store.flush()
+        store.flushes.flush()
     assert result == expected
 
 
 def test_too_many_rows_are_looked_up(store):
     """The table is not built beyond its limit."""
     put_keys(store, *KEYS)
-    store.flush()
+    store.flushes.flush()
     with patch.object(scan_hash, "ROWS_MAX", len(KEYS)):
         assert with_reasons(store) == (by_lookups(store), [])
     with patch.object(scan_hash, "ROWS_MAX", len(KEYS) - 1):
@@ -118,7 +118,7 @@ def test_keys_with_one_crc_are_not_confused(store, other):
     keys = [k + google_crc32c.value(k).to_bytes(4, "little") for k in (b"a", other)]
     assert len(set(map(google_crc32c.value, keys))) == 1
     put_keys(store, *keys)
-    store.flush()
+    store.flushes.flush()
     result, reasons = with_reasons(store)
     assert result == by_lookups(store)
     assert len(reasons) == 1
@@ -131,7 +131,7 @@ def test_lost_change_is_left_to_the_lookups(engine):
         delete(store, b"key")
         lost = put(store, b"key")
         put(store, b"key")
-        store.flush()
+        store.flushes.flush()
         set_row(engine, CHANGES, put_key(lost, b"key"), None)
         with pytest.raises(CorruptionError, match="the row is missing"):
             store.hash_kv()

@@ -38,7 +38,7 @@ def test_scrub_follows_writes(backend, seed):
             damaged.change(each, Random(change_seed), KEYS)
             if is_compaction and each.revision > each.compact_revision:
                 compact(each)
-        store.flush(sync=False)
+        store.flushes.flush(sync=False)
         assert store.range(damaged.ALL) == twin.range(damaged.ALL)
         assert scrub.step(random.randint(1, 20)) == []
         if scrub.done:
@@ -64,7 +64,7 @@ def test_scrub_steps_are_bounded_and_never_wait():
     scrub, write = Scrub(store.backend), engine.write
     with patch.object(engine, "write", lambda *args: (scrub.step(), write(*args))):
         put(store, b"k")
-        store.flush()
+        store.flushes.flush()
     assert scrub.rows == 0
     while not scrub.done:
         before = scrub.rows

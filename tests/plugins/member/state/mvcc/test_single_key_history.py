@@ -58,7 +58,7 @@ def test_skipping_loses_no_event(seed, monkeypatch):
         for _ in range(random.choice([0] * 19 + [40])):
             put(store, b"c")
         if turn < 55 and random.random() < 0.2:
-            store.flush()
+            store.flushes.flush()
         if turn == 20 and seed % 2:
             compact(store, random.randint(2, store.revision))
     oldest = max(store.compact_revision, 1)
@@ -82,7 +82,7 @@ def test_the_pages_read_do_not_depend_on_other_keys(monkeypatch):
             change(store, b"a")
             for number in range(others):
                 put(store, b"other%d" % number)
-        store.flush()
+        store.flushes.flush()
         pages.clear()
         assert len(read_all(store, 1, single(b"a"), limit_revisions=500)) == 3
         return len(pages)

@@ -50,11 +50,11 @@ from tests.support.stores.backends import open_backend
 @contextmanager
 def flushing(store: Store, sync: bool = False) -> Iterator[FlushJob]:
     """Keep a flush in progress for the duration of the block."""
-    job = store.begin_flush(sync=sync)
+    job = store.flushes.begin(sync=sync)
     assert job is not None
     yield job
     job.run()
-    store.end_flush(job)
+    store.flushes.end(job)
 
 
 def test_fresh_store_is_at_revision_one(store: Store) -> None:
@@ -95,7 +95,7 @@ def test_counting_large_values_is_bounded_by_bytes(tmp_path) -> None:
         store = Store(engine)
         for number in range(300):
             put(store, b"%03d" % number, bytes(100_000))
-        store.flush()
+        store.flushes.flush()
         steps, position = [], b"0"
         while position is not None:
             count, position = store.layers.count_some(position, b"9", None)
@@ -116,7 +116,7 @@ def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> Non
     for _ in range(4):
         live.update(random.sample(keys, 12))
         put_keys(store, *live)
-        store.flush()
+        store.flushes.flush()
         snapshot = store.layers.snapshot = Mock(wraps=store.layers.snapshot)
         random.shuffle(spans)
         for lo, hi in spans:
@@ -146,7 +146,7 @@ def test_counts_at_old_revisions(
         states[store.revision] = live
         if step == 25:
             compact(store, 5)
-            store.flush()
+            store.flushes.flush()
     with patch.object(past_pages, "live_page", wraps=past_pages.live_page) as read_rows:
         for revision in range(5, store.revision + 1):
             for lo, hi in combinations(keys, 2):
@@ -166,7 +166,7 @@ def test_old_counts_across_flushes(store, monkeypatch, keys_max):
     for number in range(0, 60, 6):
         put_keys(store, *(b"%02d" % (number + n) for n in range(6)))
         delete(store, b"%02d" % number, b"%02d" % (number + 3))
-        store.flush()
+        store.flushes.flush()
         assert [store.range(query).count for _ in range(3)] == [20] * 3
         with patch.object(
             past_pages, "live_page", wraps=past_pages.live_page
@@ -197,7 +197,7 @@ def test_flush_writes_each_key_once_in_order(store: Store) -> None:
     for _ in range(3000):
         put(store, b"%d" % random.randrange(2000))
     with patch.object(store.backend.engine, "write") as write:
-        store.flush()
+        store.flushes.flush()
     keys = [key for key, _ in write.call_args_list[0].args[0].keyspaces[CURRENT].puts]
     assert len(keys) > 1000
     assert keys == sorted(set(keys))
@@ -242,7 +242,7 @@ def test_events_are_kept_until_drained(store: Store) -> None:
     put(store, b"b")
     with flushing(store):
         put(store, b"c")
-    store.flush()
+    store.flushes.flush()
     put(store, b"d")
     assert [event.key for event in store.drain_events()] == [b"b", b"c", b"d"]
     assert store.drain_events() == []
@@ -256,7 +256,7 @@ def test_abort_has_no_effect(store: Store, flushed: bool) -> None:
     put(store, b"a", b"1", 7)
     put(store, b"b", b"2", 7)
     if flushed:
-        store.flush()
+        store.flushes.flush()
     store.drain_events()
     before = store.range(ALL)
     txn = store.begin()
@@ -270,7 +270,7 @@ def test_abort_has_no_effect(store: Store, flushed: bool) -> None:
     assert lease_keys(store, 8) == []
     assert store.drain_events() == []
     assert put(store, b"c") == 4
-    store.flush()
+    store.flushes.flush()
     assert store.range(ALL).count == 3
 
 
@@ -292,16 +292,16 @@ def test_last_change_wins(store: Store, exists: bool, puts_last: bool) -> None:
         assert (row is not None and decode_kv(row).version) == puts_last
         events, _ = store.events(3, 1, 1)
         assert [event.sub for event in events] == list(range(changes))
-        store.flush()
+        store.flushes.flush()
     compact(store)
-    assert store.system_scan(SUPERSEDED, b"", None) == []
+    assert store.system.scan(SUPERSEDED, b"", None) == []
 
 
 def test_empty_key_is_valid(store: Store) -> None:
     """Unlike the API, the store accepts the empty key."""
     put(store, b"", b"1")
     put(store, b"", b"2")
-    store.flush()
+    store.flushes.flush()
     assert store.get(b"") is not None
     assert store.range(RangeQuery(b"", b"\x00")).count == 1
     txn = store.begin()
@@ -340,7 +340,7 @@ def test_data_and_applied_index_are_atomic(backend: Backend) -> None:
             put(store, b"counter", b"%d" % index)
             store.set_applied(index, 3)
             if index % 3 == 0:
-                store.flush(sync=False)
+                store.flushes.flush(sync=False)
             with closing(Store(backend)) as recovered:
                 row = recovered.get(b"counter")
                 value = 0 if row is None else int(decode_kv(row).value)
@@ -355,13 +355,13 @@ def test_reads_and_writes_continue_during_flush(store: Store) -> None:
     put(store, b"a", b"1")
     put(store, b"b", b"1")
     with flushing(store):
-        assert store.begin_flush() is None
+        assert store.flushes.begin() is None
         put(store, b"a", b"2")
         delete(store, b"b")
         put(store, b"c", b"3")
         expected = {r: store.range(all_keys(r)).kvs for r in (0, 2, 3, 4)}
     assert store.range(ALL).kvs == expected[0]
-    store.flush()
+    store.flushes.flush()
     assert {r: store.range(all_keys(r)).kvs for r in expected} == expected
     assert [decode_kv(row).key for row in expected[0]] == [b"a", b"c"]
 
@@ -371,29 +371,29 @@ def test_flush_triggers() -> None:
     store = memory_store(
         flush_events=3, flush_bytes=10_000, flush_interval_s=1.0, overlay_events_max=5
     )
-    assert not store.needs_flush(0.0)
+    assert not store.flushes.is_due(0.0)
     put(store, b"a")
-    assert not store.needs_flush(5.0)
-    assert not store.needs_flush(5.9)
-    assert store.needs_flush(6.0)
-    store.flush()
+    assert not store.flushes.is_due(5.0)
+    assert not store.flushes.is_due(5.9)
+    assert store.flushes.is_due(6.0)
+    store.flushes.flush()
     put(store, b"a", b"v" * 20_000)
-    assert store.needs_flush(6.0)
-    store.flush()
+    assert store.flushes.is_due(6.0)
+    store.flushes.flush()
     for _ in range(3):
         put(store, b"a")
-    assert store.needs_flush(6.0)
-    assert not store.overloaded()
+    assert store.flushes.is_due(6.0)
+    assert not store.flushes.overloaded()
     with flushing(store):
         for _ in range(5):
-            assert not store.overloaded()
+            assert not store.flushes.overloaded()
             put(store, b"a")
-        assert store.overloaded(), "the next batch is full"
-    store.flush()
-    assert not store.overloaded()
+        assert store.flushes.overloaded(), "the next batch is full"
+    store.flushes.flush()
+    assert not store.flushes.overloaded()
     store.set_applied(9, 1)
-    store.flush()
-    assert not store.needs_flush(100.0)
+    store.flushes.flush()
+    assert not store.flushes.is_due(100.0)
 
 
 def test_backend_sizes_each_flush(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -404,12 +404,12 @@ def test_backend_sizes_each_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store(backend, StoreOptions(overlay_events_max=1))
     for size in sizes[:-1]:
         for _ in range(size):
-            assert not store.needs_flush(0.0)
-            assert not store.overloaded()
+            assert not store.flushes.is_due(0.0)
+            assert not store.flushes.overloaded()
             put(store, b"a")
-        assert store.needs_flush(0.0)
-        assert store.overloaded()
-        store.flush()
+        assert store.flushes.is_due(0.0)
+        assert store.flushes.overloaded()
+        store.flushes.flush()
 
 
 def test_bookkeeping_only_counts_toward_overload() -> None:
@@ -417,8 +417,8 @@ def test_bookkeeping_only_counts_toward_overload() -> None:
     store = memory_store(flush_bytes=1000, overlay_bytes_max=1000)
     for _ in range(5):
         put(store, b"a")
-    assert not store.needs_flush(0.0)
-    assert store.overloaded()
+    assert not store.flushes.is_due(0.0)
+    assert store.flushes.overloaded()
 
 
 def test_durable_index(backend: Backend) -> None:
@@ -427,15 +427,15 @@ def test_durable_index(backend: Backend) -> None:
     store = Store(backend)
     put(store, b"a")
     store.set_applied(4, 1)
-    store.flush(sync=False)
-    assert store.durable_index == 0
-    store.flush(sync=True)
-    assert store.durable_index == (4 if persistent else 0)
+    store.flushes.flush(sync=False)
+    assert store.flushes.durable_index == 0
+    store.flushes.flush(sync=True)
+    assert store.flushes.durable_index == (4 if persistent else 0)
     put(store, b"a")
     store.set_applied(6, 1)
     with flushing(store, sync=True):
-        assert store.durable_index < 6
-    assert store.durable_index == (6 if persistent else 0)
+        assert store.flushes.durable_index < 6
+    assert store.flushes.durable_index == (6 if persistent else 0)
 
 
 def test_failed_flush_poisons_the_store(store: Store) -> None:
@@ -445,10 +445,10 @@ def test_failed_flush_poisons_the_store(store: Store) -> None:
         store.backend.engine, "write", side_effect=StorageError("full")
     )
     with disk_full, pytest.raises(StorageError, match="full"):
-        store.flush()
+        store.flushes.flush()
     put(store, b"b")
     with pytest.raises(errors.PoisonedError, match="reopen"):
-        store.begin_flush()
+        store.flushes.begin()
     assert store.range(ALL).count == 2
 
 
@@ -456,9 +456,9 @@ def test_one_flush_at_a_time(store: Store) -> None:
     """Flushes cannot overlap, and each can be completed only once."""
     put(store, b"a")
     with flushing(store) as job, pytest.raises(errors.UsageError):
-        store.flush()
+        store.flushes.flush()
     with pytest.raises(errors.UsageError):
-        store.end_flush(job)
+        store.flushes.end(job)
 
 
 def test_invalid_state_row_is_rejected() -> None:
@@ -475,18 +475,18 @@ def test_invalid_state_row_is_rejected() -> None:
 
 def test_system_rows_use_overlay(store: Store) -> None:
     """System rows are visible immediately, survive flushes, and merge with deletes."""
-    store.system_put(LEASE, b"b", b"1")
-    store.flush()
-    store.system_put(LEASE, b"a", b"2")
+    store.system.put(LEASE, b"b", b"1")
+    store.flushes.flush()
+    store.system.put(LEASE, b"a", b"2")
     with flushing(store):
-        store.system_delete(LEASE, b"b")
-        store.system_put(LEASE, b"c", b"3")
-        assert store.system_get(LEASE, b"b") is None
-        assert store.system_get(LEASE, b"a") == b"2"
-        assert store.system_scan(LEASE, b"a") == [(b"a", b"2"), (b"c", b"3")]
-        assert store.system_scan(LEASE, b"b", b"c") == []
-    store.flush()
-    assert store.system_scan(LEASE) == [(b"a", b"2"), (b"c", b"3")]
+        store.system.delete(LEASE, b"b")
+        store.system.put(LEASE, b"c", b"3")
+        assert store.system.get(LEASE, b"b") is None
+        assert store.system.get(LEASE, b"a") == b"2"
+        assert store.system.scan(LEASE, b"a") == [(b"a", b"2"), (b"c", b"3")]
+        assert store.system.scan(LEASE, b"b", b"c") == []
+    store.flushes.flush()
+    assert store.system.scan(LEASE) == [(b"a", b"2"), (b"c", b"3")]
 
 
 def test_lease_attachment(store: Store) -> None:
@@ -496,17 +496,17 @@ def test_lease_attachment(store: Store) -> None:
     put(store, b"a", lease=-3)
     put(store, b"b", lease=-3)
     put(store, b"long" + b"v" * 200, b"v" * 300, lease=-3)
-    store.flush()
+    store.flushes.flush()
     put(store, b"a", lease=7)
     put(store, b"b")
     assert lease_keys(store, -3) == [b"long" + b"v" * 200]
     assert lease_keys(store, 7) == [b"a"]
     delete(store, b"\x00", b"\x00")
     assert lease_keys(store, -3) == lease_keys(store, 7) == []
-    store.flush()
-    assert store.system_scan(LEASE_KEY) == []
-    assert store.lease_exists(-3)
-    assert not store.lease_exists(8)
+    store.flushes.flush()
+    assert store.system.scan(LEASE_KEY) == []
+    assert store.system.lease_exists(-3)
+    assert not store.system.lease_exists(8)
 
 
 def test_history_is_read_in_whole_revisions(store: Store) -> None:
@@ -514,7 +514,7 @@ def test_history_is_read_in_whole_revisions(store: Store) -> None:
     for _ in range(4):
         put_keys(store, b"a", b"b", b"c", b"d", b"e")
         if store.revision == 3:
-            store.flush()
+            store.flushes.flush()
     events, next_revision = store.events(1, 100, 1)
     assert ([event.revision for event in events], next_revision) == ([2] * 5, 3)
     events, next_revision = store.events(2, 2, 10**6)
@@ -537,7 +537,7 @@ def test_long_count_fragments_are_cached(store: Store) -> None:
     """A count that starts inside a block shortens the scans of later ones."""
     keys = [b"%04d" % number for number in range(600)]
     put_keys(store, *keys)
-    store.flush()
+    store.flushes.flush()
     snapshot = store.layers.snapshot = Mock(wraps=store.layers.snapshot)
     for first in (0, 100, 90):
         snapshot.reset_mock()

@@ -38,7 +38,7 @@ def fill(backend: Backend, keys: int, value: bytes = b"v") -> None:
         txn.put(b"key/%06d" % number, value * (1 + number % 50), 0)
         txn.commit()
         store.set_applied(1 + number, 3)
-    store.flush()
+    store.flushes.flush()
     store.close()
 
 

@@ -107,7 +107,7 @@ def test_lagging_member_gets_a_snapshot(cluster: LaggingCluster) -> None:
     cluster.leader.write(b"after")
     cluster.catch_up()
     for member in (cluster.leader, cluster.lagging):
-        member.replica.store.flush()
+        member.replica.store.flushes.flush()
     assert_same_data(cluster.leader.replica.backend, cluster.lagging.replica.backend)
     assert cluster.spools() == []
 

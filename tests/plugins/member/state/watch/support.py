@@ -41,7 +41,7 @@ class RecordingStore(Store):
                 txn.put(key, value, 0)
         txn.commit()
         if len(self.log) % 3 == 0:
-            self.flush()
+            self.flushes.flush()
 
     def drain_events(self) -> list[Event]:
         drained = super().drain_events()
@@ -55,10 +55,10 @@ class RecordingStore(Store):
     def compact(self, revision: int) -> None:
         super().compact(revision)
         # A watcher's read may hold a pin, so the rest is left to the next compaction.
-        self.flush()
+        self.flushes.flush()
         while self.compaction_step():
             pass
-        self.flush()
+        self.flushes.flush()
 
 
 class Member:
@@ -121,7 +121,7 @@ class Member:
     def open(
         self, *requests: rpc_pb2.WatchCreateRequest, capacity: int | None = None
     ) -> tuple[WatchStream, Sink]:
-        stream = self.hub.open_stream(sink := Sink(capacity))
+        stream = WatchStream(self.hub, sink := Sink(capacity))
         for request in requests:
             stream.create(request)
         return stream, sink

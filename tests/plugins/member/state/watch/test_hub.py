@@ -355,7 +355,7 @@ def test_live_watchers_do_not_wait_for_a_job() -> None:
     member = Member(step_events=1)
     member.use_jobs()
     member.put(b"a")
-    member.store.flush()
+    member.store.flushes.flush()
     _, sink = member.open(create(b"a", start=2), create(b"b", b"d"))
     sink.take()
     assert not member.step()
@@ -375,7 +375,7 @@ def test_slow_jobs_end_early(keys) -> None:
     member.clock.now = iter(range(10_000)).__next__
     for _ in range(700 // keys + 1):
         member.write(*[(b"%d" % number, b"") for number in range(keys)])
-    member.store.flush()
+    member.store.flushes.flush()
     _, sink = member.open(create(b"0", b"a", start=2))
     member.run()
     sizes = [len(response.events) for response in sink.responses[1:]]
