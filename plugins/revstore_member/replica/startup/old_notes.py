@@ -30,7 +30,7 @@ from revstore_member.replica.startup.conf_entries import logged_removals
 from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.store import Store
 
-ARCHIVE_RECEIPT = "member/archive.json"
+UPLOAD_RECORD = "member/archive.json"
 
 
 def convert_notes(
@@ -39,8 +39,8 @@ def convert_notes(
     """Convert and remove the notes, if there are any. Raises: StorageError."""
     noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
     splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
-    receipt = read_note(files, ARCHIVE_RECEIPT, dict[str, Any]) or {}
-    was_chosen = receipt.pop("is_forced", False)
+    uploads = read_note(files, UPLOAD_RECORD, dict[str, Any]) or {}
+    was_chosen = uploads.pop("is_forced", False)
     if not (noted or splits or was_chosen):
         return
     # If a backup was copied over the directory, the note is newer than the log. So a
@@ -62,4 +62,4 @@ def convert_notes(
     files.write_note(layout.FORCINGS, None)
     files.write_note(layout.OUTLIVED, None)
     if was_chosen:
-        files.write_note(ARCHIVE_RECEIPT, msgspec.json.encode(receipt))
+        files.write_note(UPLOAD_RECORD, msgspec.json.encode(uploads))

@@ -110,8 +110,8 @@ def test_notes_are_converted_once(tmp_path, is_in_log):
         noted = {"unix_time": 5.0, "removed": [cluster["b"].id], "log_end": [1, 3]}
         (member.path / layout.FORCINGS).write_text(json.dumps([noted]))
         (member.path / layout.OUTLIVED).write_text("[6.5]")
-        receipt = member.path / "member" / "archive.json"
-        receipt.write_text('{"span": "name", "is_forced": true}')
+        upload_record = member.path / "member" / "archive.json"
+        upload_record.write_text('{"span": "name", "is_forced": true}')
         for unix_time in (7.0, 8.0):
             member.start(unix_time=unix_time)
             record = member.replica.store.recoveries
@@ -124,6 +124,6 @@ def test_notes_are_converted_once(tmp_path, is_in_log):
                 {6.5},
             )
             member.crash()
-        assert json.loads(receipt.read_text()) == {"span": "name"}
+        assert json.loads(upload_record.read_text()) == {"span": "name"}
         assert not (member.path / layout.FORCINGS).exists()
         assert not (member.path / layout.OUTLIVED).exists()
