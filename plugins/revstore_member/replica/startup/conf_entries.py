@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from types import SimpleNamespace
 from typing import cast
 
 from msgspec.structs import replace
@@ -144,23 +145,23 @@ def logged_removals(wal: Wal, store: Store) -> set[int]:
 
 def draft_store(rows: Iterable[Pair]) -> Store:
     """Return a stand-in with one system keyspace, which can be changed without effect."""
-    return cast("Store", _Draft(rows))
+    return cast("Store", SimpleNamespace(system=_DraftTables(rows)))
 
 
-class _Draft:
+class _DraftTables:
     def __init__(self, rows: Iterable[Pair]) -> None:
         self._rows = dict(rows)
 
-    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
+    def get(self, keyspace: str, key: bytes) -> bytes | None:
         return self._rows.get(key)
 
-    def system_scan(self, keyspace: str, lo: bytes, hi: bytes) -> list[Pair]:
+    def scan(self, keyspace: str, lo: bytes, hi: bytes) -> list[Pair]:
         return sorted(pair for pair in self._rows.items() if lo <= pair[0] < hi)
 
-    def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
+    def put(self, keyspace: str, key: bytes, value: bytes) -> None:
         self._rows[key] = value
 
-    def system_delete(self, keyspace: str, key: bytes) -> None:
+    def delete(self, keyspace: str, key: bytes) -> None:
         self._rows.pop(key, None)
 
 
