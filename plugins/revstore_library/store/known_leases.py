@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
 from weakref import WeakValueDictionary
+
+import msgspec
 
 from revstore_library.store.values import KeyValue
 
@@ -28,8 +29,7 @@ class Claim(NamedTuple):
         return self.create_revision in (0, pair.create_revision)
 
 
-@dataclass
-class LeaseStatus:
+class LeaseStatus(msgspec.Struct, weakref=True):
     """The result of the calls that this process has made for a lease."""
 
     alive_at: float
