@@ -68,7 +68,7 @@ _Outcome = tuple[Call | tuple[CallBatch, int], bytes, bytes, int, float, str]
 """A call, its request, its last response, the bytes sent, the duration and an error."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Meter:
     """Passes a method's slow calls to the log, and its samples to ``on_sample``."""
 

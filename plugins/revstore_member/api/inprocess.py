@@ -42,7 +42,7 @@ QUEUE_BYTES_MAX = 1024 * 1024
 """A stream also stops being writable once this many bytes are unread."""
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, repr=False)
 class _InProcessCall(Call):
     _metadata: Mapping[str, str] = field(default_factory=dict)
     address: str = field(default="", kw_only=True)
@@ -59,7 +59,7 @@ class _InProcessCall(Call):
         return self._cancelled
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, repr=False)
 class DirectCall(_InProcessCall):
     """A unary call; ``outcome`` is None until it completes."""
 
@@ -102,7 +102,7 @@ class DirectCall(_InProcessCall):
             on_done(self)
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, repr=False)
 class DirectStream(_InProcessCall, Stream):
     """Both ends of a streaming call."""
 

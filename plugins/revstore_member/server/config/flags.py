@@ -40,7 +40,7 @@ COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
 """``serve`` flags that are not settings."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, repr=False)
 class ServerConfig:
     """A server's effective settings; see ``docs/reference/settings.md``."""
 

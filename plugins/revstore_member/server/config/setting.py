@@ -39,7 +39,7 @@ class Protection(StrEnum):
     WHEN_OFF = "is a switch that protects when it is false"
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class Setting:
     """A flag's type, default and description."""
 

@@ -41,7 +41,7 @@ class Source(NamedTuple):
     password_group: int = 0
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class HashJob:
     source: Source
     request_bytes: int
@@ -60,7 +60,7 @@ class HashJob:
         return (user, group, host, self), (host, user, group, self)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class _Turns:
     """A tree whose branches take turns at every level. The leaves' keys are jobs."""
 
