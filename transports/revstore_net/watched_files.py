@@ -92,7 +92,9 @@ class WatchedFiles(Generic[T]):
     def _checks_to_await(self) -> Iterator[tuple[Future[None], float]]:
         """Yield each check that a new caller must wait for, and its timeout."""
         # A check in progress may have read a file just before that was replaced.
-        is_in_progress = self._check is not None and not self._check.done()
+        # Without the lock, one that another thread is starting would be missed.
+        with self._starting:
+            is_in_progress = self._check is not None and not self._check.done()
         for _ in range(2 if is_in_progress else 1):
             check, timeout_s = self._start_check()
             if timeout_s > 0:
