@@ -38,7 +38,8 @@ SILENCE_S = 30.0
 """A request fails once the server has sent nothing for this long."""
 UPLOAD_BYTES_PER_S = 64_000
 """obstore reports no progress of an upload, so a slow one looks like a stalled one. An
-upload therefore gets the time that it needs at this rate. Each timeout halves the rate.
+upload therefore gets the time that it needs at this rate. The rate is halved whenever a
+large upload times out.
 """
 UPLOAD_BYTES_PER_S_MIN = 250
 NO_TIMEOUT = timedelta(days=30)
@@ -75,7 +76,9 @@ class CloudBucket(Bucket):
                 config=settings.config,
                 credential_provider=settings.credentials,
             )
-            self._open(imported, SILENCE_S)  # It checks the client's settings.
+            # Creating a client checks its settings. That makes no request, so the
+            # ordinary module will do, even after a fork.
+            self._open(imported, SILENCE_S)
         except BaseException as exc:
             kinds = (imported.exceptions.BaseError, ValueError, KeyError)
             if isinstance(exc, kinds) or is_panic(exc):
@@ -114,9 +117,9 @@ class CloudBucket(Bucket):
                     response = obstore.get(store, name, options=options)
                     chunks.extend(map(bytes, response.stream(min_chunk_size=1)))
                     return b"".join(chunks)
-                return None
+                return None  # The object is missing.
             except TransientError:
-                if sum(map(len, chunks)) == size:  # Otherwise, continue from there.
+                if sum(map(len, chunks)) == size:  # This attempt made no progress.
                     raise
 
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:

@@ -7,7 +7,8 @@ last segment's header, its *owner*; older headers name none.
 
 A member never writes to another deployment's timeline, even if its disk is a copy from
 there. The difficulty is that etcd needs the token only for a cluster's first start. A
-member with the default token may thus belong to any deployment, and URLs must decide.
+member with the default token may thus belong to any deployment. Its peer URLs, and those
+in its member list, are then compared with the owner's.
 
 A ``Span`` is a part of a timeline, a ``Tail`` is its last segment, and the ``Feed``
 describes the running member. ``deployment_choice.py`` has the rules for restores.
@@ -38,11 +39,11 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
         return not feed.has_moved()
     if last.deployment.token == token:
         return True
-    # A member that joins a cluster needs no token, so it often has none.
+    # A member that joins a Raft cluster needs no token, so it often has the default one.
     is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
     # A copy that has become a cluster of its own lists none of the owner's members.
-    has_owner = not feed.listed_urls().isdisjoint(last.deployment.peer_urls)
-    return is_joiner and has_owner and not feed.has_moved()
+    lists_owner = not feed.listed_urls().isdisjoint(last.deployment.peer_urls)
+    return is_joiner and lists_owner and not feed.has_moved()
 
 
 def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployment:
@@ -79,7 +80,7 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
 
 
 def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
-    """Return the last segments that ``start_check.py`` compares a member with."""
+    """Return the tails of a member's own deployment, for ``start_check.py``."""
     former = _former_timelines(feed, tails)
     return [t for t in tails if t.timeline in former or may_continue(feed, t.header)]
 
@@ -89,6 +90,7 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
 
     A restart needs no token, so leaving it out must not bypass the check at startup.
     """
+    # A moved member may be a copy, unless the flag for its URL was just omitted too.
     has_new_url = feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls
     if has_new_url or feed.deployment.token != DEFAULT_TOKEN:
         return set()
@@ -98,7 +100,8 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
         is_local = owner is None or feed.listed_urls().intersection(owner.peer_urls)
         if is_local and tail.header.store_ids & feed.store_ids():
             tokens[tail.timeline] = owner.token if owner else DEFAULT_TOKEN
-    # With several tokens, one may be a copy's, which must not stop the original.
+    # If the timelines have several tokens, one may be from a copy of this store. Its
+    # newer data must not keep the original from starting, so claim none of them.
     return set(tokens) if len(set(tokens.values())) == 1 else set()
 
 

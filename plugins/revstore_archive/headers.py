@@ -27,7 +27,7 @@ from revstore.types import Entry, EntryType
 
 AUTHENTICATE_TAG = b"\xa2\x3f"
 """The protobuf tag of ``InternalRaftRequest.authenticate``. A request without these
-bytes is no login, and need not be parsed.
+bytes is not a login, and need not be parsed.
 """
 
 
@@ -46,9 +46,13 @@ class Parent(msgspec.Struct, frozen=True):
     drops_nospace: bool = False
     """True if the restore left out NOSPACE alarms, so a replay must drop them too."""
     bumped_to: int = 0
-    """If not 0, like ``is_start``, but the restore raised the revision to this."""
+    """The revision that the restore raised this state to, or 0. If it is set, the new
+    timeline starts with the raised state, and can be restored by way of the parent too.
+    """
     is_automatic: bool | None = None
-    """True for ``--restore-if-empty``. If it is None, ``bumped_to`` shows that."""
+    """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
+    the field; their restore counts as automatic if ``bumped_to`` is set.
+    """
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -102,8 +106,8 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     has_peers: bool | None = None
     """None in headers that lack the field; read ``is_from_cluster`` instead."""
     has_etcd_rules: bool = False
-    """True if the entries must not be replayed by the legacy apply rules. It is only
-    kept for writers that choose between formats 2 and 3 when they merge segments.
+    """True if the entries must not be replayed by the legacy apply rules. This code only
+    passes it on: a leader of an older release needs it to pick a merged file's format.
     """
     deployment: Deployment | None = None
     """The installation that writes the timeline. A writer that does not know the field
@@ -161,8 +165,8 @@ NO_ENTRIES = SegmentBody([], [], [])
 class Head(msgspec.Struct, frozen=True):
     """The number of a recent segment.
 
-    The search for the last one starts there, and any that are missing up to
-    there have been lost.
+    The search for the span's last segment starts there. All segments up to this number
+    were written, so one that is missing cannot be taken for the end of the span.
     """
 
     number: int

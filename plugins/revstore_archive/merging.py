@@ -42,7 +42,11 @@ ENTRY_BYTES = 12
 
 
 class Merger:
-    """Merges one chain. Every method raises StorageError, and ConfigError for a key."""
+    """Merges one chain.
+
+    Every method can raise StorageError, and ConfigError if the encryption key is missing
+    or wrong.
+    """
 
     def __init__(self, chain: Chain) -> None:
         self._chain = chain

@@ -6,7 +6,7 @@ has *base backups*, full copies of the store, and numbered *segments* with log e
     TIMELINE/SPAN/log/NUMBER         a segment; number 0 has no entries
     TIMELINE/SPAN/merged/LAST-FIRST  the segments with these numbers, as one object
     TIMELINE/SPAN/head               the number of a recent segment
-    TIMELINE/SPAN/marks/NUMBER       the same, if the head cannot be overwritten
+    TIMELINE/SPAN/marks/NUMBER       replaces the head if the bucket forbids overwrites
     TIMELINE/SPAN/marked             exists if the span has marks
     TIMELINE/SPAN/bases/ID           a base backup's header, written after its parts
     TIMELINE/SPAN/parts/ID/NUMBER    a part of that backup, in etcd's snapshot format
@@ -15,7 +15,7 @@ Only ``head`` is ever overwritten. Every object has the same envelope::
 
     revstore-archive FORMAT          a line
     HEADER                           a line of JSON (``headers.py``), never encrypted
-    BODY                             empty, or gzip; inside age if there is a key
+    BODY                             empty, or gzip; encrypted with age if there is a key
     CHECKSUM                         the SHA-256 of its name and all of the above
 
 The name is in the checksum so that a misplaced object counts as damaged. Every later
@@ -43,8 +43,8 @@ FORMAT = 3
 number only keeps out the readers that would misread the objects, or replay them
 differently.
 
-A new kind of entry needs no new format if ignoring it changes the revision, as with the
-jump after a restore. Each segment records its last revision, so such a replay fails.
+A new kind of entry that changes the revision needs no new format. An older reader would
+ignore it, but then fail, because each segment records the revision that it must end at.
 """
 DIGEST_BYTES = 32
 GZIP = 31
@@ -76,10 +76,10 @@ class Archive:
         self.url = bucket.url
         self.has_key = keys is not None
         self.downloads: Downloads | None = None
-        """If set, objects with a body are read from and added to it."""
+        """An optional cache of the objects that have a body."""
         self._keys = keys
         self._readable_name = ""
-        """A small object that could be read, to test whether the bucket still can be."""
+        """A small object that was read earlier, to tell an outage from one bad object."""
 
     def write(
         self, name: str, header: object, body: bytes = b"", *, replace: bool = False

@@ -32,7 +32,8 @@ Stop = Callable[[LogPosition, int], bool]
 class SpanReader:
     """Reads a span from one of its bases on.
 
-    Every method raises DamagedObjectError, StorageError, and ConfigError for a key.
+    Every method can raise DamagedObjectError or StorageError, and ConfigError if the
+    encryption key is missing or wrong.
     """
 
     def __init__(self, archive: Archive, span: Span, base: BaseHeader) -> None:
@@ -80,6 +81,7 @@ class SpanReader:
                 reader, parent = found
                 reader.load(replayer, scratch, lambda size: None)
                 reader.replay(replayer, lambda at, _: at.index == parent.index)
+                # The restore changed that state before the span began, so do the same.
                 if parent.drops_nospace:
                     replayer.repeat_restore(parent.bumped_to or parent.revision)
             return
@@ -99,7 +101,8 @@ class SpanReader:
     def _parent(self) -> tuple[SpanReader, Parent] | None:
         """Return a reader for the parent, and the parent; None if that is empty."""
         archive, name = self._archive, self._span.name
-        parent = archive.header(f"{name}/{single(0).path}", SegmentHeader).origin.parent
+        first_segment = archive.header(f"{name}/{single(0).path}", SegmentHeader)
+        parent = first_segment.origin.parent
         if parent is None or not parent.span:
             return None
         for span in read_timeline(archive, parent.span.partition("/")[0]):

@@ -42,7 +42,7 @@ CLEARED = "a member is no longer reported as different"
 Matches = Mapping[str, bool]
 """For each aspect that could be compared with a peer, whether it was equal."""
 Values = Mapping[str, Hashable]
-"""A peer's value for each aspect. Only those of one comparison can be compared."""
+"""A peer's checksum for each aspect. They are valid only within one comparison."""
 InMajority = dict[str, bool]
 """For each aspect that has a majority, whether a member is part of it."""
 Side = frozenset[int]

@@ -6,7 +6,8 @@ therefore serves only once a majority of the voters is known to have the same da
 the checksums that ``DigestCheck`` compares.
 
 Until then it sends no snapshot, which would overwrite the data that is to be compared.
-A majority needs none, because it has every entry that any member has applied.
+That does not block the check: every applied entry is in the logs of a majority, so those
+members can catch up and be compared without a snapshot.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ ASPECTS = (
 )
 """The parts of the data that must be equal.
 
-Others can differ between healthy etcd members, such as etcd 3.4's password salts.
+The other parts can differ between healthy etcd members. For example, each member of etcd
+3.4 salts a password by itself.
 """
 
 
@@ -79,7 +81,7 @@ class MigrationCheck(Component):
         return True
 
     def _report_failure(self, member: int) -> None:
-        """Let consensus ask for the snapshot again."""
+        """Report the withheld snapshot as failed, so that consensus requests it again."""
         if not self._replica.stopped:
             self._replica.consensus.report_snapshot(member, False)
 

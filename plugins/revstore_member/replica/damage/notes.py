@@ -6,7 +6,7 @@ damaged. Two of them are *restrictions*, which keep the member from starting:
 
     note       means                                           ends with
     ---------  ----------------------------------------------  ----------------------
-    outdated   the log has lost entries that it acknowledged   a repair with a new log
+    outdated   its log has lost acknowledged entries           a repair with a new log
     diverged   its history contradicts the cluster's           an operator's decision
 
 A repair *sets files aside* by moving them to the subdirectory ``damaged``. ``RepairFiles``
@@ -106,7 +106,7 @@ class Files(Protocol):
         """Return whether the directory has no member."""
 
     def is_set_aside(self) -> bool:
-        """Return whether a repair has begun to move the log, and it has no successor."""
+        """Return whether a repair has begun to move the log, and has no new one yet."""
 
     def set_aside(self, *, keep_log: bool) -> None:
         """Move the backend, and optionally the log, to the subdirectory ``damaged``."""
@@ -181,7 +181,10 @@ def find_restriction(files: Files, data_dir: Path) -> Damage | None:
 
 
 def lift_restrictions(files: Files) -> None:
-    """Remove the restrictions, for a new log or after ``--force-new-cluster``."""
+    """Remove the restrictions, for a new log or after ``--force-new-cluster``.
+
+    The note ``outvoted`` goes too. It lets the member start, but not serve.
+    """
     for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
     if _has_old_outdated_mark(files):
