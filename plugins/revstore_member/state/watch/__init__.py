@@ -1,6 +1,6 @@
 """Watches. One hub serves all of a member's streams.
 
-``hub`` is the entrance, and ``stream`` is one client's side of it. A watcher that is up to
-date gets its events from ``delivery``. One that is behind gets them from ``sweep``, which
-also cancels it if they have been compacted. ``registry`` moves watchers between the two.
+``hub`` is the entrance, and ``stream`` is one client's side of it. A live watcher gets
+its events from ``delivery``. A lagging one gets them from ``sweep``, which also cancels
+it if they have been compacted. ``registry`` moves watchers between the two.
 """
