@@ -115,8 +115,8 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # The batch comes from another leader, an earlier process or a snapshot, so it
-        # is not among the writes that only this process knows of.
+        # Such a batch comes from another leader, an earlier process or a snapshot, so
+        # the archive may have it too.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for part in self._commit_times.restore_times(batch):
@@ -129,11 +129,9 @@ class Archiver(Listener):
     def _lag_s(self) -> float:
         """Return the age of the oldest change that is not known to be restorable.
 
-        ==================  ========================================================
-        a follower          the change that it has missed in the archive
-        the writer          the oldest waiting request, or the unchecked period
-        any other leader    the same; the wait for the takeover counts as unchecked
-        ==================  ========================================================
+        On a follower, that is the change that it could not find in the archive. On a
+        leader, it is the oldest request that waits for its upload. But while the archive
+        has not passed its check, as before the takeover, the lag is at least that long.
         """
         if self._feed.is_leader():
             writer = self._segments.writer_state or self._segments
@@ -219,7 +217,7 @@ class Archiver(Listener):
             worker.close()
         self._segments.uploads.close()
         self._commit_times.close()
-        # The member has stopped with its own message, and was not meant to upload.
+        # The start check has stopped the member and said why, so do not warn again.
         if self._start_check.is_behind:
             return
         # A deposed leader reports no lag, but may not have finished its last upload.

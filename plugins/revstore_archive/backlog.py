@@ -36,7 +36,9 @@ BYTES_MAX = 64 << 20
 KEPT_BYTES_MAX = 4 << 20
 """The limit for ``Backlog.keep_after``; small, as each upload scans what is kept."""
 ENTRY_OVERHEAD_BYTES = 200
-"""As in ``Feed.recent``, so that a restart reads everything that was held."""
+"""It must equal the overhead that ``Feed.recent`` counts, so that a restart reads the
+whole backlog from the log again.
+"""
 BATCH_OVERHEAD_BYTES = 400
 PAGE_BYTES = 1 << 20
 """The size of the batches that ``pages`` makes."""
@@ -70,13 +72,13 @@ class Backlog:
         self.end = start
         self.shared_revision = start.revision
         """The last revision that the archive's history may share with ours. Later ones
-        are this leader's own writes, not yet uploaded. It only serves messages about
-        forks.
+        are this leader's own writes, not yet uploaded. It is used only in messages, to
+        name the revisions that a diverged store lacks.
         """
         self.keep_after: int | None = None
-        """If set, the entries after this index stay even once uploaded. They went to
-        what may be an empty mount point, and the real archive will need them if it
-        returns.
+        """If set, the entries after this index are kept even once uploaded. The archive's
+        volume may be unmounted, so that they went to its empty mount point. The real
+        archive needs them if it is mounted again.
         """
         self.size_bytes = 0
         self.waiting_since_us: int | None = None

@@ -48,7 +48,7 @@ class Stat(NamedTuple):
 
 
 class Bucket(ABC):
-    """Objects named by paths. Thread-safe. Every method raises StorageError."""
+    """Objects named by paths. Thread-safe. Every method can raise StorageError."""
 
     url: str
     """The location without credentials, for messages."""

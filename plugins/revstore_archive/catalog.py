@@ -10,7 +10,7 @@ The leader may upload, merge and expire objects during any of these reads, so a 
 object is looked for again before it counts as lost. Where a function takes
 ``problems``, it appends a message for each damaged object, and goes on without it.
 
-Every function raises StorageError.
+Every function can raise StorageError.
 """
 
 from __future__ import annotations

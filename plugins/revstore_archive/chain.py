@@ -21,7 +21,7 @@ OBJECT_BYTES = 64 << 10
 
 
 class Chain:
-    """Paths are relative to the span. Every method raises StorageError."""
+    """Paths are relative to the span. Every method can raise StorageError."""
 
     def __init__(self, archive: Archive, span: str, base: BaseHeader) -> None:
         self.archive = archive

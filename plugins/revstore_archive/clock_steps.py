@@ -41,7 +41,8 @@ def order_times(
 ) -> tuple[list[int], tuple[ClockStep, ...]]:
     """Return the times to store for a new segment, and the timeline's steps after it.
 
-    ``previous`` is the last segment, and ``elapsed_us`` is the ``Stopwatch``'s reading.
+    ``previous`` is the last segment. ``elapsed_us`` is the timeline's age by monotonic
+    clocks (``stopwatch.py``).
     """
     last_us = previous.time_us
     steps = previous.clock_steps
@@ -52,8 +53,8 @@ def order_times(
         elif time_us >= last_us - SKEW_MAX_US:
             ordered[offset] = last_us
         else:
-            # Estimate the clock's reading at the step. It ran on after the last entry
-            # for as long as the store was idle.
+            # Estimate what the clock showed just before it was set back: the last
+            # entry's time, plus the idle time since the previous segment.
             idle_us = 1 if offset else max(elapsed_us - previous.elapsed_us, 1)
             steps += (ClockStep(first_index + offset, last_us + idle_us, time_us),)
             last_us = time_us
@@ -81,8 +82,9 @@ def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     def ran_ahead(each: _Pass) -> bool:
         return each.end is not None and time_us <= now < each.end.from_us
 
-    # Prefer the first pass, which has no write from after the time. But a clock that
-    # ran ahead of the present was wrong, and its pass would hide all writes since.
+    # Prefer the first pass, which has no write from after the time. But skip a pass that
+    # reached a time that is still in the future: its clock was wrong, and a restore from
+    # it would omit every write since the correction.
     chosen = next((each for each in passes if not ran_ahead(each)), passes[-1])
     step = passes[0].end
     assert step is not None

@@ -52,7 +52,7 @@ class CommitTimes:
         self._backlog = backlog
         self._lock = native.Lock()
         self._records: list[TimeRecord] = []
-        """The records of the earlier process."""
+        """The records that the file had when this process started."""
         with suppress(OSError):
             self._records = list(_decode(self._path.read_bytes())) if self._path else []
         self._count = len(self._records)
@@ -62,7 +62,8 @@ class CommitTimes:
     def restore_times(self, batch: CommittedBatch) -> Iterator[CommittedBatch]:
         """Yield a batch, with the times that an earlier process has saved.
 
-        It is split at each record, so that the parts get their revisions back as well.
+        A batch that was read from the log lacks both times and revisions. A batch holds
+        only its last entry's revision, so this yields one part for each record.
         """
         records, entries = self._records, batch.entries
         done = 0
@@ -74,7 +75,7 @@ class CommitTimes:
             record = records[position]
             if record.first > first + done:
                 # These entries have no record. The next time is an upper bound for
-                # them, so they are late. Term 0 skips the comparison below.
+                # them, so they are late. Their term is unknown too, which 0 stands for.
                 record = TimeRecord(
                     0, record.first - 1, 0, UNKNOWN_REVISION, record.time_us, True
                 )
@@ -90,7 +91,8 @@ class CommitTimes:
                 revision = batch.end.revision or revision
             end = LogPosition(last.index, last.term, revision)
             times_us = [record.time_us] * len(part)
-            yield CommittedBatch(part, times_us, end, len(part) * record.is_late)
+            late_count = len(part) * record.is_late
+            yield CommittedBatch(part, times_us, end, late_count)
             done += len(part)
         if not done:
             yield batch

@@ -210,7 +210,7 @@ def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
 
 
 def _fits(span: Span, target: Target) -> bool:
-    """Return whether a span's store got to the target itself, rather than inherit it."""
+    """Return whether a span's store reached the target, and did not start after it."""
     first = span.last.origin.revision if span.last else 0
     starts_later = target.revision is not None and first > target.revision
     return reaches(span, target) and not starts_later

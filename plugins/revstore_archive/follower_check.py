@@ -53,7 +53,7 @@ class FollowerCheck:
         self._pause_s = self._grace_s
         self._pick_at = self._look_at = self._warned_at = -inf
         self.misses = 0
-        """The looks that have found nothing; they count as failures in the metrics."""
+        """The number of times that a change was missing; each counts as a failure."""
         self.missing_since_us: int | None = None
         """The time of a change that the archive lacks, although it is overdue."""
 

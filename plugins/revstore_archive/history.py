@@ -234,8 +234,7 @@ class ArchivedHistory(History):
         revision, time_us, _ = self._target
         if revision is not None:
             return position.revision >= revision
-        # If the clock was set back, only these entries have times that compare with
-        # ours.
+        # If the clock was set back, the target time refers only to these entries.
         indexes = self._span.time_indexes
         if time_us is None or position.index < indexes.start:
             return False
@@ -244,8 +243,8 @@ class ArchivedHistory(History):
     def _is_reached(self, reader: SpanReader) -> bool:
         """Return whether a replay that ended without an error has reached the target.
 
-        It may not have if it began at an older base, and the segments end before the
-        best one.
+        A replay from an older base falls short if the segments end before the position
+        of the preferred base.
         """
         position, bases = reader.moment.position, self._bases
         if self._target.revision is not None:

@@ -9,7 +9,7 @@ directory has the same store IDs, and goes on to use the same indexes and terms 
 other requests. So a tail counts as the member's own only on one of two grounds:
 
 - The backlog has the same entries.
-- The member has recorded it as its own earlier (``upload_record.py``).
+- The member's record of its uploads has it (``upload_record.py``).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Relation(Enum):
 
 
 class LogMatcher:
-    """Compares timelines with a member's history. Methods raise StorageError."""
+    """Compares timelines with a member's history. Methods can raise StorageError."""
 
     def __init__(
         self, archive: Archive, feed: Feed, backlog: Backlog, uploads: UploadRecord
@@ -87,10 +87,8 @@ class LogMatcher:
         body = self._body(tail)
         start_index = backlog.start_index
         if not backlog.continues(tail.header, body or NO_ENTRIES):
-            if (
-                end.index > backlog.start_index
-            ):  # We have these entries, and they differ.
-                return Relation.DIVERGED
+            if end.index > backlog.start_index:
+                return Relation.DIVERGED  # We have these entries, and they differ.
             if not self._uploads.has(tail.span, tail.header):
                 return Relation.UNKNOWN
         # A base can be ahead of the segments, and may then have a copy's entries.
@@ -108,8 +106,8 @@ class LogMatcher:
         if body is None or tail.header.is_sealed or end.index < start_index:
             return Relation.GAP
         # The member's data has differed from the majority's, despite equal entries. If
-        # the operator keeps it, replaying the span would not give it: it needs a new
-        # base.
+        # the operator keeps that data, a replay of this span would not reproduce it, so
+        # a new span with a new base is needed.
         if self._uploads.was_outvoted:
             return Relation.GAP
         return Relation.CONTIGUOUS
@@ -124,9 +122,8 @@ class LogMatcher:
         """Return the tail's entries, or None if it is damaged or has another key."""
         try:
             if tail.is_intact:
-                return read_segment_file(self._archive, tail.span, single(tail.number))[
-                    1
-                ]
+                file = single(tail.number)
+                return read_segment_file(self._archive, tail.span, file)[1]
         except ConfigError:  # It was written with another key.
             pass
         return None

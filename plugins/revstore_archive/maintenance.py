@@ -56,11 +56,13 @@ class Maintenance:
         self._chain: Chain | None = None
         self._check_at = self._warned_at = -inf
         self._merged_to = -1
-        """The value of ``WriterState.head`` at which nothing was left to merge."""
+        """The span's head (a segment number) when nothing below it was left to merge."""
         self._is_new_chain = False
         """True until the chain has been searched for interrupted merges."""
         self._swept: tuple[WriterState, int] | None = None
-        """The state and ``BaseUploader.abandoned`` at the last deletion of parts."""
+        """The writer's state and the count of failed base uploads, as they were when
+        abandoned parts were last deleted.
+        """
         self.damage_count = 0
         """The number of chains that were found damaged."""
         self.checked_us = 0
@@ -88,7 +90,7 @@ class Maintenance:
         return self._merge(state, chain) or is_check_due
 
     def _delete_abandoned_parts(self, state: WriterState) -> None:
-        """Look for them once for each new state, and after each failed upload."""
+        """Look for them once after each takeover, and after each failed upload."""
         bases = self._bases
         if (occasion := (state, bases.abandoned)) == self._swept:
             return
@@ -108,6 +110,7 @@ class Maintenance:
             self._is_new_chain = True
             self._check_at = -inf
             self._merged_to = -1
+        # The merger needs the sizes of the segments that were uploaded meanwhile.
         while state.sizes:
             number, size = state.sizes.popleft()
             chain.sizes[single(number).path] = size
@@ -176,7 +179,7 @@ class Maintenance:
     def _clean_up(self, delete: Callable[[], None]) -> None:
         """Run a deletion, and only warn if it fails.
 
-        It is a usual precaution to give a backup credentials that may not delete.
+        Operators often deny a backup's credentials the permission to delete.
         """
         try:
             delete()

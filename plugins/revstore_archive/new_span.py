@@ -31,7 +31,7 @@ LOG = get_logger(__name__)
 
 
 class SpanStarter:
-    """Create it in ``Listener.start``. Its methods raise RevstoreError."""
+    """Create it in ``Listener.start``. Its methods can raise RevstoreError."""
 
     def __init__(
         self,

@@ -69,7 +69,7 @@ def numbered(number: int) -> str:
 
 
 class Archive:
-    """A bucket of objects in this format. Every method raises StorageError."""
+    """A bucket of objects in this format. Every method can raise StorageError."""
 
     def __init__(self, bucket: Bucket, keys: KeyFile | None) -> None:
         self.bucket = bucket

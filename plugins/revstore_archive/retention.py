@@ -3,7 +3,7 @@
 A restore replays *segments* of log entries on a *base backup*. To restore every moment
 since the *cutoff*, the start of the retention period, it needs the last base before the
 cutoff, and everything after that base. The rest can go. A *timeline* is one store's
-history, and a *span* is a part of it without gaps. Every function raises StorageError.
+history, and a *span* is a part of it without gaps. Every function can raise StorageError.
 
 Invariants:
 
@@ -104,8 +104,8 @@ def delete_unfinished(
 
     It spares the base whose ID ``uploading`` returns, and all IDs from ``before`` on.
     """
-    # Parts, then the running upload, then headers: in this order, an upload that
-    # finishes meanwhile is spared too.
+    # Look at the parts first, then at the running upload, and at the headers last. In
+    # this order, an upload that finishes meanwhile is spared too.
     started = catalog.started_bases(archive, span)
     spared = [uploading(), *catalog.base_ids(archive, span)]
     for base_id in started:

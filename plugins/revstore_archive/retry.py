@@ -22,7 +22,7 @@ T = TypeVar("T")
 PATIENCE_S = 300.0
 """The time after which one request is given up."""
 FIRST_CONTACT_S = 10.0
-"""The limit instead if the server has never responded: its URL is probably mistyped."""
+"""A shorter limit for a server that has never responded, as after a typo in its URL."""
 DELAY_MIN_S, DELAY_MAX_S = 0.2, 10.0
 POLL_S = 0.2
 

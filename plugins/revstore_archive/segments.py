@@ -53,7 +53,9 @@ LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
 STARTUP_BACKUP_S = 30.0
-"""``SpanStarter``'s backup from startup pins old data, so it is closed after this."""
+"""``SpanStarter`` opens a backup at startup. That keeps old data from being freed, so it
+is closed after this time.
+"""
 DEPOSED_RETRY_S = 30.0
 """The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
@@ -338,7 +340,7 @@ class SegmentUploader:
             return False
         self.last_upload_us = now_us()
         # The name may have been free only because of a merge. If the head cannot be
-        # read, uploads go on; a base backup repeats the check, and insists on it.
+        # read, uploads go on. A base backup repeats the check, and fails in that case.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
@@ -348,8 +350,8 @@ def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
     """Return the offsets for ``SegmentBody.late``, without those that need no warning.
 
     A late entry may have been committed before its recorded time, so a restore that
-    stops just before it warns. That is needless if the entry is empty, and so are all
-    others up to the next one with an exact time.
+    stops just before it warns. No warning is needed if that entry is empty, and all
+    later ones up to the next exact time are empty too.
     """
     kept = [len(data)]  # A sentinel: the next segment may begin with a late change.
     for offset in reversed(late):

@@ -204,8 +204,8 @@ def _check_not_reused(spans: list[Span], chosen: Span, revision: int) -> None:
             if s.timeline == span.timeline
         )
         # The timeline's own writes begin after this revision. An entry adds one
-        # revision at most, so ``revision - index`` is a lower bound even after a bump
-        # by a restore.
+        # revision at most, so the store started at ``first.revision - first.index`` or
+        # above. That also covers a restore that raised the revision without a record.
         inherited = max(
             span.last.origin.revision, span.last.jumped_to, first.revision - first.index
         )

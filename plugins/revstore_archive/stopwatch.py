@@ -21,8 +21,8 @@ class Stopwatch:
 
     def __init__(self, retention_s: float) -> None:
         self.margin_us = int(retention_s * DOWNTIME_TO_RETENTION_RATIO * 1e6)
-        """Only the wall clock knows how long a store was stopped. So a stop counts for
-        this much at most, and the retention keeps this much more in case it was wrong.
+        """Only the wall clock can measure how long a store was stopped, and it may be
+        wrong. So a stop adds this much at most, and the retention keeps this much more.
         """
         self._offset_us = -_monotonic_us()
         self._is_set = False
@@ -31,7 +31,10 @@ class Stopwatch:
         return _monotonic_us() + self._offset_us
 
     def follow(self, header: SegmentHeader) -> None:
-        """Continue from the timeline's last upload. Only the first call can go back."""
+        """Continue from the age in the timeline's last upload.
+
+        After the first call, the reading only moves forward.
+        """
         elapsed_us = header.elapsed_us
         if not self._is_set:
             downtime_us = max(now_us() - header.time_us, 0)

@@ -2,8 +2,8 @@
 
 A *timeline* is one store's history in the archive, a *span* is a part of it without
 gaps, and a *tail* is its last uploaded segment. The leader compares its own log with
-the tail of each timeline that has one of its store's IDs (``log_matching.py``). The
-first row that fits any of them holds:
+the tail of each timeline that has one of its store's IDs (``log_matching.py``). It
+takes the first row that matches the result for any timeline:
 
 =================  ==========================================================
 CONTIGUOUS         add the next segment to that span
@@ -97,7 +97,7 @@ def choose_family(
 
 
 class Takeover:
-    """Create it in ``Listener.start``. Its methods raise RevstoreError."""
+    """Create it in ``Listener.start``. Its methods can raise RevstoreError."""
 
     def __init__(
         self,

@@ -72,7 +72,7 @@ def is_segment_due(
     has_local_log: bool,
     intervals: float,
 ) -> bool:
-    """Return whether to upload the waiting entries now. The first row that fits holds.
+    """Return whether to upload the waiting entries now, by the first matching row.
 
     ==============================================  ======
     the last chance, without a local log            upload

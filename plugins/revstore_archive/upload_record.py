@@ -38,7 +38,9 @@ class _Record(msgspec.Struct, frozen=True):
     former: tuple[tuple[str, int], ...] = ()
     """Earlier values of ``span`` and ``index``, in case an unmounted archive returns."""
     restored_from: Origin | None = None
-    """A restored store's origin, if its data does not have it as ``Restore.note``."""
+    """A restored store's origin. Only older files have it; a restore puts the origin
+    into the store's data instead, as ``Restore.note``.
+    """
     was_outvoted: bool = False
 
 
@@ -72,7 +74,7 @@ class UploadRecord:
     def was_outvoted(self) -> bool:
         """True if the data has differed from the majority's since the last upload.
 
-        Replaying its span may then give other data than it has, so it starts a new one.
+        A replay of the span might then not give the member's data, so it starts another.
         """
         return self._record.was_outvoted
 
@@ -126,5 +128,5 @@ class UploadRecord:
 
 
 def _fingerprint(span: str, header: SegmentHeader) -> str:
-    """Identify a segment. Request IDs are unique, so that of a diverged copy differs."""
+    """Identify a segment. A diverged copy's segment differs in its last request ID."""
     return msgspec.json.encode((span, header.end, header.last_request)).decode()

@@ -132,7 +132,7 @@ class Findings(NamedTuple):
     chosen_at: float = 0.0
     """``Recoveries.chosen_at`` of this member."""
     other_chosen_at: float = 0.0
-    """The same for the other branch; a restore is a choice too."""
+    """The time at which an operator last chose the other branch, or restored it."""
 
 
 class Verdict(StrEnum):

@@ -35,7 +35,7 @@ from revstore_member.replica.serving.reads import Reads
 PAUSE_FACTOR = 50
 """Keeps hashing to about 2% of the time (invariant 1)."""
 CURRENT = 0
-"""As the revision of a request: each member hashes its current one."""
+"""The revision to request so that each member hashes its current one."""
 
 
 class _Start(NamedTuple):
@@ -65,7 +65,7 @@ class HashCheck:
         self._due_at = 0.0
         self._last_revision = 0
         self._was_refused = False
-        """True if a peer sent no hash for the last named revision."""
+        """True if a peer sent no hash when a specific revision was last requested."""
         self._suspects: dict[int, set[str]] = {}
         """The aspects that differed when they were last compared, by peer."""
 
@@ -77,7 +77,7 @@ class HashCheck:
             return
         self._is_running = True
         start = _Start(replica.applied, store.revision, store.compact_revision)
-        # Busy members are comparable only at a named revision. But a peer refuses that
+        # Busy members are comparable only at a specific revision. A peer refuses that
         # if it has compacted past it, and answers from a cache if it has compacted
         # exactly there, as idle clusters do. In those cases, ask for the current one.
         is_idle = store.revision in (self._last_revision, store.compact_revision)

@@ -8,8 +8,8 @@ majority can be wrong.
 
 Invariants:
 
-1. A quarantine needs a majority of the voters that share another value of an aspect. So
-   one aspect never takes a majority out of service.
+1. A member enters quarantine only if a majority of the voters agree on an aspect, and it
+   has another value. So a single aspect never takes a majority out of service.
 2. The member goes on voting and storing entries, because its log is not in doubt. A
    needless quarantine therefore costs the cluster no vote.
 3. The quarantine lasts across restarts, until a majority has this member's value.

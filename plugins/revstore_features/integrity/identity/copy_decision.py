@@ -153,7 +153,8 @@ def decide_copy(found: CopyFindings) -> CopyVerdict:
         # Its connections cannot be taken back. After a restart, it waits instead.
         return CopyVerdict(CopyAction.EXIT, record, reason)
     if found.is_alone:
-        # It disturbs no peer, but the members that join it would reach the original.
+        # A copy without peers is harmless. But while it is listed at the original's URLs,
+        # a member that joins it would connect to the original.
         return CopyVerdict(CopyAction.TAKE_OWN_URLS, record, reason)
     return CopyVerdict(CopyAction.WAIT, record, reason)
 

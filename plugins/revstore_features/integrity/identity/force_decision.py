@@ -10,9 +10,9 @@ is *new* or *left over* from the last start, and on the peers that respond.
     any, on a copy of a member       any                              FORCE
     new                              have a leader or a quorum        REFUSE
     new                              otherwise                        FORCE
-    left over                        make a quorum, even if with us   IGNORE
+    left over                        have a quorum, counting us       IGNORE
     left over from before a reboot   otherwise                        IGNORE
-    left over                        otherwise                        WAIT, FORCE
+    left over                        otherwise                        WAIT, then FORCE
 
 ``force_flag`` gathers the findings and acts.
 """

@@ -14,12 +14,13 @@ that kept their quorum and served clients all along, and those must not stop.
     has a recovery that removed us    SURVIVOR         are ignored; ``decide`` says
                                                        whether this member stops
     lists us as a member              MEMBER           count
-    omits us; we were connected       SUSPECT          stay as a read has judged them
+    omits us; we were connected       SUSPECT          count unless a read has
+                                                       disproved them (see below)
     omits us; we never were           FORMER_MEMBER    count
 
 A survivor may also be unreachable, or have no record of its recovery. So if a rejection
 comes from a peer that is silent, or that this process was once connected to, a
-linearizable read judges it (``_verify_rejection``).
+linearizable read checks whether our own cluster has removed us (``_verify_rejection``).
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ they request to ``ChangeHandler``. In the background, it requests this member's 
 promotion or removal; ``decision.decide_duty`` has the table for that. The terms:
 
 roster   a process's ``--initial-cluster``: the members that it is configured to want
-founder  the roster's first name; only it creates a cluster, and only if all are empty
+founder  the roster's first name in alphabetical order; only it may create a cluster
 seat     an entry in the cluster's actual member list
 survey   one query to each known peer URL
 """
@@ -53,7 +53,10 @@ class MembershipAgent(Component):
         *,
         verifies_peers: bool = False,
     ) -> None:
-        """See ``_update_may_promote`` and ``ChangeHandler`` for the last two."""
+        """With ``verifies_peers``, every requester has shown a peer certificate.
+
+        ``_update_may_promote`` explains ``would_restore_alone``.
+        """
         self._settings = settings
         self._files = files
         self._replica = replica

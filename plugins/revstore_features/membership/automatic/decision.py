@@ -44,7 +44,9 @@ from revstore_member.replica.startup.start import JoinInfo, RejoinInfo
 from revstore_member.state.requests import MemberChange, MemberChangeKind
 
 EMPTY_SURVEYS = 6
-"""Two satisfy rule 4. The others give members outside the roster time to query us."""
+"""Consecutive surveys that must find all peers empty. Two would satisfy rule 4; the rest
+give members outside the roster time to query us.
+"""
 RECOVERY = (
     "start the other members, or if a majority has lost its data, start the one with "
     "the newest data with --force-new-cluster-once=NUMBER (in the Helm chart, that is "
@@ -172,7 +174,7 @@ def is_founder(own: Report, survey: Survey) -> bool:
 
 
 def silent_urls(own: Report, survey: Survey) -> list[str]:
-    """Return the URLs of the peers that have responded at none of theirs (rule 2)."""
+    """Return the surveyed URLs that belong to no process that responded (rule 2)."""
     heard = {url for report in (own, *_reports(survey)) for url in report.urls}
     return sorted(survey.keys() - heard)
 

@@ -72,7 +72,8 @@ class Newcomer(PeerHandler):
     ) -> None:
         """``nonce`` is a random number other than 0, which identifies this process."""
         self._files = files
-        # --force-new-cluster is no obstacle: if all members are empty, it is left over.
+        # --force-new-cluster does not prevent founding: if all members are empty, there
+        # is no data to force, so the flag is only a leftover.
         self._may_found = settings.initial_cluster_state == "new"
         # A directory that once had a member is not reported as empty. Its cluster
         # exists, so no process may create another.

@@ -28,7 +28,7 @@ class Forks(Component):
     def __init__(
         self, cluster: ClusterState, progress: ApplyProgress, forced_index: int
     ) -> None:
-        """``forced_index`` ends the removals of ``--force-new-cluster``; 0 without it."""
+        """``--force-new-cluster``'s removals end at the entry ``forced_index``, if not 0."""
         self._cluster = cluster
         self._progress = progress
         self._log_ids: dict[int, int] = {}

@@ -104,7 +104,7 @@ class RecoveryRecord(Component):
             done(is_applied)
 
         request = make_request(additions)
-        # It is a lease checkpoint without leases, which has no effect in etcd.
+        # The additions travel in a lease checkpoint without leases, which etcd ignores.
         self._proposer.propose_internal(Tag.LEASE_CHECKPOINT, request, on_result)
 
     def _on_jump_finished(self, is_applied: bool) -> None:
@@ -120,8 +120,8 @@ class RecoveryRecord(Component):
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
-        # If the store has served without a jump, a release without the record ran it.
-        # That may still be among the members, and would ignore a jump now.
+        # A store that has served without a jump was run by a release that lacks the
+        # record. Some members may still run that release, and would ignore a jump.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

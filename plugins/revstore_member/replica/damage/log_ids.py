@@ -7,9 +7,9 @@ So every log gets an ID when it is created. A member *publishes* the ID through 
 entry, along with its name, and sends it with its votes and vote requests. Peers ignore
 those that have another ID than the published one.
 
-The exception is a *replacement log*, which a repair creates, and whose ID shows that. A
-lagging peer may not know the new ID yet, so such a member restrains itself instead
-(``rebuild``).
+The exception is a *replacement log*, which a repair creates, with an ID that marks it as
+one. A lagging peer may not know the new ID yet, so peers accept its votes. Instead, the
+member itself does not vote until that is safe (``rebuild``).
 """
 
 from __future__ import annotations

@@ -121,7 +121,7 @@ class Rebuild:
 
             message                                     action
             ------------------------------------------  ---------------------------
-            no append, heartbeat or snapshot            drop (rule 3)
+            not an append, heartbeat or snapshot        drop (rule 3)
             any, before the fence is confirmed          drop, and ask (rule 1)
             a heartbeat that commits beyond our log     drop, and ask again
             from a term before the fence's              drop (rule 2)
@@ -175,7 +175,7 @@ class Rebuild:
         return WARN_TIMEOUTS * self._settings.election_timeout_s
 
     def _publish_again(self) -> None:
-        """Undo a proposal from before the damage, which has published the old ID."""
+        """Publish the new ID again, after a proposal from the lost log overwrote it."""
         member = self._cluster.member(self._member_id)
         if self._is_publishing or member is None or not self._view.leader:
             return

@@ -12,7 +12,7 @@ aside*, that is, moved to the subdirectory ``damaged``. There are two kinds of r
     4  otherwise                                                  backend copy
 
 A *backend copy* installs any peer's snapshot, and keeps the log (``backend_copy``). The
-log has the member's votes and acknowledgements, so this costs the cluster no vote. A
+log has the member's votes and acknowledgements, so the member may vote again at once. A
 *rebuild* starts the member with an empty log, which a leader refills (``rebuild``). That
 needs a quorum of the other members, so an intact log is never given up.
 
@@ -92,7 +92,7 @@ READ_BYTES = 4 << 20
 
 
 class Host(Protocol):
-    """The process that a repair runs in. Its coroutines are all that a repair awaits."""
+    """The process that a repair runs in. A repair awaits only these coroutines."""
 
     @property
     def clock(self) -> Clock: ...
@@ -186,7 +186,7 @@ class Repair:
             return None
         applied, is_marked_outdated = self._read_backend()
         if is_marked_outdated or applied > wal.last_index():
-            # Row 3. Save that in a file, since the backend is about to be replaced.
+            # Row 3. Only the backend shows it, and that will be replaced, so add a note.
             try_note(self._files, OUTDATED, b"")
             return None
         return BackendCopy(wal, self._host.inbox, applied)
@@ -298,7 +298,8 @@ class Repair:
         if self._files.is_set_aside():
             return ""  # The files have moved, so there is no way but forward.
         own = self._files.sizes()
-        # Only growth counts, because ``make_room`` deletes the old files if necessary.
+        # Only the growth over the old files counts, because ``repair_files.make_room``
+        # deletes those if the new data needs their space.
         needs = Sizes(
             snapshot=max(size - own.snapshot, 0),
             backend=max(size - own.backend, 0),

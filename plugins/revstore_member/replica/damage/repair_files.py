@@ -56,7 +56,7 @@ from revstore_member.replica.storage.snapshot_inbox import FileInbox
 LOG = logs.get(__name__)
 
 GROWTH = 1.5
-"""An engine needs this much more space while it is being filled than afterwards."""
+"""While an engine is being filled, it needs this multiple of its final size."""
 MOVING = f"{DAMAGED}.tmp"
 ELSEWHERE = ".damaged"
 
@@ -79,7 +79,7 @@ class RepairFiles:
         return cls(settings.data_dir, settings.wal_dir, settings.backend.name)
 
     def make_inbox(self) -> FileInbox:
-        """Return the file for received snapshots, which may displace ``damaged``."""
+        """Return the file for snapshots, which deletes ``damaged`` if it needs the space."""
         return FileInbox(self._member / "snapshot.in", partial(make_room, self))
 
     def read_note(self, name: str) -> bytes | None:

@@ -34,9 +34,8 @@ STEP_LOG_BYTES = 64 << 10
 
 def verify_rows(backend: Backend) -> None:
     """Verify all rows of a stopped member. Raises: CorruptionError, StorageError."""
-    from revstore_member.state.migrations.old_rows import (
-        check_view,  # Not needed at startup.
-    )
+    # Most starts do not need this module.
+    from revstore_member.state.migrations.old_rows import check_view
 
     with backend.snapshot() as snapshot:
         for part in check_view(snapshot):

@@ -40,8 +40,8 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     may_be_copy: bool
     """True while the member connects to no peer, because it may run on a copy.
 
-    A stale DNS record can lead the original to its copy. It must not then conclude
-    that it is the copy itself.
+    A stale DNS record can lead the original to its copy. This field keeps the
+    original from concluding that the responder is the real member.
     """
     connected: frozenset[int] = msgspec.field(name="linked")
     """The members that this one has a connection to.

@@ -64,7 +64,8 @@ class ForceRecord:
     def keep_previous(self) -> None:
         """Make ``save`` keep the old record, because the flag was ignored.
 
-        With this boot's ID, a flag from before a reboot could act at the next restart.
+        If it saved this boot's ID, the next start would not see that the flag is from
+        before a reboot, and might obey it.
         """
         if self._previous is not None:
             self._record = self._previous

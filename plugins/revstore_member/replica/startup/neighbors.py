@@ -57,7 +57,7 @@ def nested_stores(path: Path) -> list[Path]:
 
 
 def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
-    """Yield each directory that may have been meant, after the position of ``path``."""
+    """Yield each directory that may have been meant, with where ``path`` lies from it."""
     if path.suffix in DEFAULT_SUFFIXES:
         for suffix in (*DEFAULT_SUFFIXES, ""):
             yield "beside", path.with_suffix(suffix)

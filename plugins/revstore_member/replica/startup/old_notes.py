@@ -56,9 +56,8 @@ def convert_notes(
     add_forced_recoveries(store, Recoveries(forced=tuple(recoveries), splits=splits))
     if not store.backend.capabilities.persistent:
         return  # With a backend in memory, the notes stay the only durable copy.
-    store.flushes.flush(
-        sync=True
-    )  # A crash must not lose both the notes and the record.
+    # A crash must not lose both the notes and the record.
+    store.flushes.flush(sync=True)
     files.write_note(layout.FORCINGS, None)
     files.write_note(layout.OUTLIVED, None)
     if was_chosen:
