@@ -27,7 +27,6 @@ from revstore.interfaces.ports import Clock
 from revstore_library.embedded.jobs import JobFunction
 from revstore_library.embedded.life_cycle import (
     FORKED,
-    NEEDING_CLOSE,
     RUNNING,
     TRANSITIONS,
     WITHOUT_THREAD,
@@ -107,7 +106,7 @@ class Inbox:
 
         ``closing`` is not enough: it is also set when the handle is dropped.
         """
-        return not self._close_called and self.phase in NEEDING_CLOSE
+        return not self._close_called and self.phase.needs_close
 
     @property
     def will_close(self) -> bool:

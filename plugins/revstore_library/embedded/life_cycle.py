@@ -33,6 +33,13 @@ class Phase(Enum):
     FORKED = auto()
     """This process has inherited the store, without its thread."""
 
+    @property
+    def needs_close(self) -> bool:
+        """True if dropping the store without a call of ``close`` gives a warning."""
+        # A destructor calls this, perhaps after the exit has set all globals to None.
+        phases = type(self)
+        return self in (phases.RUNNING, phases.CLOSING, phases.CLOSED)
+
 
 class Trigger(Enum):
     CLOSE = auto()
@@ -66,8 +73,6 @@ FORKED = Phase.FORKED
 
 WITHOUT_THREAD = (Phase.CLOSED, Phase.FAILED, Phase.FORKED)
 """Nothing takes jobs from the queue in these phases, so callers reject their own."""
-NEEDING_CLOSE = (Phase.RUNNING, Phase.CLOSING, Phase.CLOSED)
-"""A store that is dropped in these phases, without a call of ``close``, gives a warning."""
 
 
 def closed_error() -> RevstoreError:

@@ -59,6 +59,22 @@ def test_watchers_and_leases_keep_store_open(tmp_path: Path) -> None:
     watcher._connection.close()
 
 
+DROPPED_LAST = """
+import os, sys, revstore
+os.store = revstore.open(sys.argv[1])
+os.kept_modules = dict(sys.modules)
+if child := os.fork():
+    os.waitpid(child, 0)
+"""
+
+
+@pytest.mark.slow
+def test_child_drops_store_after_modules_are_cleared(tmp_path: Path) -> None:
+    """At exit, Python sets the globals of surviving modules to None, newest first."""
+    quiet = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)"
+    assert run(quiet + DROPPED_LAST, tmp_path / "data") == ""
+
+
 AT_EXIT = """
 import atexit, sys, revstore
 store = revstore.open(sys.argv[1])
