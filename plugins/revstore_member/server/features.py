@@ -101,10 +101,8 @@ def _import(name: str) -> ModuleType | None:
         return import_module(path)
     except ModuleNotFoundError as exc:
         is_left_out = f"{path}.".startswith(f"{exc.name}.")
-        if (
-            not is_left_out
-        ):  # The feature is there, but a module that it imports is not.
-            raise
+        if not is_left_out:
+            raise  # The feature is there, but a module that it imports is not.
         if name in REQUIRED_FEATURES:
             raise PluginError(
                 f"the safety checks in {path} are missing, and no server runs without "
