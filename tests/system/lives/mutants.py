@@ -1,8 +1,14 @@
 """Runs ``revstore`` with one fix taken out: ``python -m ...mutants NAME ARGUMENTS``."""
 
 import sys
+from unittest import mock
 
 from revstore.cli.main import main
+
+
+def patch(owner, name, replacement):
+    """Unlike an assignment, this fails if the name no longer exists."""
+    mock.patch.object(owner, name, replacement).start()
 
 
 def forcing_stays_with_the_survivor():
@@ -10,16 +16,16 @@ def forcing_stays_with_the_survivor():
     from revstore_features.integrity.identity import forced_recovery
     from revstore_member.replica.startup import conf_entries
 
-    conf_entries._record_entry = lambda recovery: b""
-    forced_recovery.sync_records = lambda replica, peers: None
+    patch(conf_entries, "_record_entry", lambda recovery: b"")
+    patch(forced_recovery, "sync_records", lambda replica, peers: None)
 
 
 def empty_archive_is_believed():
     """A timeline that was started before a late mount counts as another store's."""
     from revstore_archive import catalog, families
 
-    catalog.has_vanished = lambda archive, tail: False
-    families._has_missed = lambda later, earlier: False
+    patch(catalog, "has_vanished", lambda archive, tail: False)
+    patch(families, "_has_missed", lambda later, earlier: False)
 
 
 def number_outlasts_the_disk():
@@ -30,8 +36,8 @@ def number_outlasts_the_disk():
         create(self, settings, *arguments)
         self._may_found &= not settings.force_new_cluster
 
-    force_once._has_run = lambda files: True
-    newcomer.Newcomer.__init__ = create
+    patch(force_once, "_has_run", lambda files: True)
+    patch(newcomer.Newcomer, "__init__", create)
 
 
 if __name__ == "__main__":
