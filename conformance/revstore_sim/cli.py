@@ -8,7 +8,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import nullcontext
 from itertools import islice
 
 import click
@@ -27,10 +26,12 @@ BAR_CELLS = 30
 def run_seed(
     seed: int, profile: Profile, mutant: str, trace: Callable[[str], None] | None = None
 ) -> Outcome:
-    if mutant:  # A mutant's known seeds catch it only in the profile's own mode.
-        profile = replace(profile, server_seeds=0.0)
-    with MUTANTS[mutant].applied() if mutant else nullcontext():
+    if not mutant:
         return Run(seed, profile, trace).run()
+    # A mutant's known seeds catch it only in the profile's own mode.
+    run = Run(seed, replace(profile, server_seeds=0.0), trace)
+    with MUTANTS[mutant].applied(run.world.report_exception):
+        return run.run()
 
 
 def parse_seeds(text: str) -> list[int]:

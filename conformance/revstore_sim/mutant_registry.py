@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from inspect import isfunction
 from typing import Any
 from unittest import mock
 
 import msgspec
+
+from revstore_sim.world import STALE_CODE_ERRORS
 
 Patch = tuple[Any, str, Any]
 """Owner, attribute name and replacement."""
@@ -22,10 +25,16 @@ class Mutant(msgspec.Struct, frozen=True):
     """Seeds known to detect it, which are tried first."""
 
     @contextmanager
-    def applied(self) -> Iterator[None]:
+    def applied(self, on_stale: Callable[[Exception], None]) -> Iterator[None]:
+        """Apply the patches. ``on_stale`` gets the ``STALE_CODE_ERRORS`` they raise.
+
+        The code under test may drop such an error, or turn it into one of its own.
+        """
         with ExitStack() as stack:
-            for patch in self.patches():
-                stack.enter_context(mock.patch.object(*patch))
+            for owner, name, replacement in self.patches():
+                is_function = isfunction(replacement)
+                new = _watched(replacement, on_stale) if is_function else replacement
+                stack.enter_context(mock.patch.object(owner, name, new))
             yield
 
 
@@ -42,3 +51,16 @@ def mutant(
         return patches
 
     return register
+
+
+def _watched(
+    function: Callable[..., Any], on_stale: Callable[[Exception], None]
+) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        try:
+            return function(*arguments, **options)
+        except STALE_CODE_ERRORS as exc:
+            on_stale(exc)
+            raise
+
+    return call

@@ -39,7 +39,7 @@ from revstore_member.state.mvcc.rows.meta_row import (
 )
 from revstore_member.state.mvcc.tables import CLUSTER, KEYSPACES, META
 from revstore_member.state.mvcc.writes.flush import FlushJob
-from revstore_member.state.requests import OnFinished, OnResponse, Tag
+from revstore_member.state.requests import OnResponse, Tag
 from revstore_member.state.snapshot.install import Installation
 from revstore_member.state.watch.encode import NO_WATCH_ID, id_field
 from revstore_member.state.watch.hub import WatchHub
@@ -56,6 +56,7 @@ from revstore_sim import (  # noqa: F401 - registers them
     join_mutants,
 )
 from revstore_sim.mutant_registry import MUTANTS, Mutant, Patch, mutant
+from revstore_sim.world import STALE_CODE_ERRORS
 from revstore_tcp import framing
 from revstore_wal.writer import SegmentWriter
 
@@ -64,7 +65,8 @@ __all__ = ["MUTANTS", "Mutant", "is_broken_mutant", "mutant"]
 
 def is_broken_mutant(message: str) -> bool:
     """Return True if a run failed only because a patch is out of date."""
-    return bool(re.search(r"\b(TypeError|AttributeError|NameError)[(:]", message))
+    names = "|".join(error.__name__ for error in STALE_CODE_ERRORS)
+    return bool(re.search(rf"\b({names})[(:]", message))
 
 
 # ----- elections and votes
@@ -288,15 +290,12 @@ def dropped_reads_served() -> Sequence[Patch]:
 def reads_before_applied() -> Sequence[Patch]:
     """Confirmed reads do not wait until their index is applied."""
 
-    def wait_applied(self: Reads, index: int, done: OnFinished) -> None:
-        done(None)
-
     def serve(self: Reads, applied: int) -> None:
         waiting = self._unapplied
         while waiting:
             waiting.popleft().done(None)
 
-    return [(Reads, "serve", serve), (Reads, "wait_applied", wait_applied)]
+    return [(Reads, "serve", serve)]
 
 
 # ----- applying, snapshots, flushes

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from traceback import format_exception
+from contextlib import contextmanager
 
 import msgspec
 
@@ -23,7 +22,7 @@ from revstore_sim.pods import PodCluster
 from revstore_sim.profile import STANDARD, Profile
 from revstore_sim.stalls import LeaseHolder, Stalls
 from revstore_sim.watch_client import WatchClient
-from revstore_sim.world import Violation, World
+from revstore_sim.world import STALE_CODE_ERRORS, World
 
 WARM_UP_S = 3.0
 
@@ -65,7 +64,7 @@ class Run:
     def run(self) -> Outcome:
         """Run all phases. A violation is returned in the outcome, not raised."""
         world = self.world
-        with redirect_logs(world), suppress(Violation):
+        with redirect_logs(world):
             try:
                 if world.profile.forces:
                     ForcedRecovery(world).run()
@@ -75,11 +74,7 @@ class Run:
                     self._final_checks()
                     self._wait_for_digests()
             except Exception as exc:
-                if world.violation is None:
-                    for line in "".join(format_exception(exc)).splitlines():
-                        world.trace("sim", line)
-                    message = f"{type(exc).__name__}: {exc}"
-                    world.fail("no unexpected exception", message)
+                world.report_exception(exc)
         counters = +world.counters
         counters["simulated seconds"] = round(world.loop.now)
         counters["steps"] = world.loop.steps
@@ -187,14 +182,19 @@ class _TranscriptHandler(logging.Handler):
         fields_text = " ".join(f"{key}={value}" for key, value in fields.items())
         text = f"logs {record.levelname}: {record.getMessage()} {fields_text}"
         self._world.trace(self._world.active_member, text)
+        # A member survives a bug in a handler or a callback, and only logs it. Its peer
+        # gets an error response, which another checker would take for the fault.
+        error = record.exc_info[1] if record.exc_info else None
+        if isinstance(error, STALE_CODE_ERRORS):
+            self._world.report_exception(error)
 
 
 @contextmanager
 def redirect_logs(world: World) -> Iterator[None]:
-    """Redirect the members' log records to the transcript, if there is one."""
+    """Redirect the members' log records to the transcript, and check them for bugs."""
     logger = logging.getLogger("revstore")
     level, propagate, handlers = logger.level, logger.propagate, logger.handlers
-    logger.setLevel(logging.DEBUG if world.tracing else logging.CRITICAL + 1)
+    logger.setLevel(logging.DEBUG if world.tracing else logging.ERROR)
     logger.propagate, logger.handlers = False, [_TranscriptHandler(world)]
     try:
         yield

@@ -6,8 +6,10 @@ import heapq
 import itertools
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
+from traceback import format_exception
 from typing import Any, NoReturn, TypeVarTuple
 
 from revstore_sim.profile import Profile
@@ -16,6 +18,8 @@ Ts = TypeVarTuple("Ts")
 
 START_PREFIX = "starts:"
 """Only transcript lines with this prefix show raw member IDs."""
+STALE_CODE_ERRORS = (AttributeError, NameError, TypeError)
+"""Exceptions that no injected fault explains, such as those after a missed rename."""
 
 
 class Violation(AssertionError):  # noqa: N818 - a result, not a simulator error
@@ -88,6 +92,14 @@ class World:
             self.violation = violation
             self.trace("CHECK", f"VIOLATION {violation}")
         raise violation
+
+    def report_exception(self, error: BaseException) -> None:
+        """Record an exception as the violation, unless there already is one."""
+        if self.violation is None:
+            for line in "".join(format_exception(error)).splitlines():
+                self.trace("sim", line)
+            with suppress(Violation):
+                self.fail("no unexpected exception", f"{type(error).__name__}: {error}")
 
     def run_for(self, time_s: float, until: Callable[[], bool] = lambda: False) -> None:
         """Advance the simulation, raising the first violation."""
