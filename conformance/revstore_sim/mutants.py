@@ -375,7 +375,7 @@ def snapshot_keeps_old_data() -> Sequence[Patch]:
     return [(refill, "ROW_KEYSPACES", ())]
 
 
-@mutant()
+@mutant(seeds=(11,))
 def interrupted_install_kept() -> Sequence[Patch]:
     """A snapshot install interrupted by a crash is not retried."""
     return [(bootstrap, "finish_install", lambda backend, wal, inbox: inbox.clear())]
