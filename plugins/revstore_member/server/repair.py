@@ -19,12 +19,16 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING
 
 from revstore.common import logs
 from revstore.errors import CorruptionError, DivergedError, OutdatedError
 from revstore_member.replica.damage.notes import Damage, find_known_damage
+from revstore_member.replica.damage.repair import Repair
+from revstore_member.replica.damage.repair_decision import (
+    Ids,
+    Support,
+    find_unsupported,
+)
 from revstore_member.replica.damage.repair_files import RepairFiles, read_contacts
 from revstore_member.replica.mode import server_mode
 from revstore_member.replica.startup.start import RejoinInfo
@@ -32,15 +36,11 @@ from revstore_member.server.asyncio_shell import AsyncNode
 from revstore_member.server.client_sockets import Listener, groups_calls
 from revstore_member.server.hookspecs import Repairing, Setup, Starting
 from revstore_member.server.opener import Opener
+from revstore_member.server.repair_host import ServerHost
 from revstore_member.server.startup_ports import (
     serve_while_repairing,
     serve_while_starting,
 )
-
-if TYPE_CHECKING:
-    from revstore_member.replica.damage.repair import Repair
-    from revstore_member.replica.damage.repair_decision import Ids
-    from revstore_member.server.repair_host import ServerHost
 
 LOG = logs.get(__name__)
 
@@ -58,22 +58,8 @@ class Repairs:
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
         self._opener = Opener(setup, mode)
         self._files = RepairFiles.of(setup.settings)
-        self.count = 0
-        """The repairs that this process has made."""
-
-    # Few starts need a repair, so its modules are loaded on first use.
-
-    @cached_property
-    def repair(self) -> Repair:
-        from revstore_member.replica.damage.repair import Repair
-
-        return Repair(self._settings, self._files, self._host)
-
-    @cached_property
-    def _host(self) -> ServerHost:
-        from revstore_member.server.repair_host import ServerHost
-
-        return ServerHost(self._setup, self._files)
+        self._host = ServerHost(setup, self._files)
+        self.repair = Repair(setup.settings, self._files, self._host)
 
     async def open_node(self, damage: Damage | None) -> AsyncNode:
         """Open the member. Pass the damage that it was closed for, if any.
@@ -91,12 +77,11 @@ class Repairs:
                 damage = exc
         while not isinstance(damage, DivergedError):
             LOG.error("this member's data is damaged", error=f"{damage}")
-            phase = Repairing(damage, self.count)
+            phase = Repairing(damage, self.repair.count)
             async with serve_while_repairing(self._listeners, phase, self._setup):
                 # ``_open_intact`` has not done this if the damage was known before.
                 await self._convert_backend()
                 ids = await self._replace_files(damage)
-                self.count = self.repair.count
                 joining = None if ids is None else RejoinInfo(*ids)
                 try:
                     node = await self._opener.open(joining)
@@ -130,11 +115,6 @@ class Repairs:
 
     async def _replace_files(self, damage: Damage) -> Ids | None:
         """Return the IDs for a new log, if the member needs one."""
-        from revstore_member.replica.damage.repair_decision import (
-            Support,
-            find_unsupported,
-        )
-
         settings = self._settings
         repair = self.repair
         peers = self._setup.peers

@@ -156,7 +156,7 @@ async def _serve_until(
             table = build_table(
                 node.replica, reflect=config.grpc_reflection, run_hash=run_hash
             )
-            phase = Serving(node, table, repairs.count)
+            phase = Serving(node, table, repairs.repair.count)
             await _serve(phase, listeners, setup, stop)
         finally:
             await node.close()

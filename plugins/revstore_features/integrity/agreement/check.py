@@ -24,7 +24,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -44,6 +43,7 @@ from revstore_features.integrity.agreement.digests import (
     decode_digest,
     encode_index,
 )
+from revstore_features.integrity.agreement.hashes import HashCheck
 from revstore_features.integrity.agreement.quarantine import Quarantine
 from revstore_member.replica.components import Component
 from revstore_member.replica.damage.notes import Files
@@ -51,9 +51,6 @@ from revstore_member.replica.peers.calls import DIGEST, DIGEST_TIMEOUT_S
 from revstore_member.replica.replica import Replica
 from revstore_member.state.observers import Observers
 from revstore_member.state.requests import Tag
-
-if TYPE_CHECKING:
-    from revstore_features.integrity.agreement.hashes import HashCheck
 
 LOG = logs.get(__name__)
 
@@ -88,7 +85,9 @@ class DigestCheck(Component):
         self._calls = replica.calls
         self._proposer = replica.proposer
         self._corruption = replica.corruption
-        self._hashes: HashCheck | None = None
+        self._hashes = HashCheck(
+            replica, replica.corruption, replica.reads, self._record
+        )
         self.digests = Digests(replica)
         self.differences = Differences(replica)
         self.quarantine = Quarantine(replica, files)
@@ -167,17 +166,9 @@ class DigestCheck(Component):
             self._compare_hashes(current.etcd_peers)
 
     def _compare_hashes(self, peers: list[int]) -> None:
-        replica = self._replica
-        if self._hashes is None:
-            # Few clusters have etcd members, so the others do not load this module.
-            from revstore_features.integrity.agreement.hashes import HashCheck
-
-            self._hashes = HashCheck(
-                replica, replica.corruption, replica.reads, self._record
-            )
         # At a compaction's revision, etcd responds with the hash that it took during
         # that compaction. So this member must take one then too.
-        replica.store.request_compaction_hashes()
+        self._replica.store.request_compaction_hashes()
         self._hashes.start_if_due(peers)
 
     def _compare(self, current: _Round, local: Digest) -> None:

@@ -31,13 +31,11 @@ UNUSED = (
     *(
         "revstore_net.tls",
         "revstore_net.x509",
-        "revstore_member.replica.damage.repair",
         "revstore_features.integrity.identity.force_flag",
-        "revstore_features.integrity.agreement.hashes",
         "revstore_features.integrity.agreement.migration_check",
     ),
 )
-MODULES_MAX, KERNELS_MAX = 513, 15
+MODULES_MAX, KERNELS_MAX = 517, 15
 """Limits on revstore's own modules, each of which costs up to a millisecond."""
 
 
