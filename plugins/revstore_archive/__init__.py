@@ -22,17 +22,41 @@ tail
     A span's last segment. A timeline's tail is that of its last span.
 head
     A small object with the number of a recent segment. It trails the tail.
+request
+    An entry with a client's data, unlike those of elections and membership changes.
+
+Terms for a restore:
+
+moment
+    A state that can be restored: a log position, with its revision, and a time.
+target
+    The revision or time that the user has asked for, or else the newest state.
+parent
+    The state that a store began with: the moment that it was restored to, or an empty
+    store.
+stand-in base
+    A base without an ID or parts, which exists only in a reader's memory. It lets a new
+    timeline be restored before its first base is complete: the reader rebuilds the
+    parent instead of loading a copy, and then replays the timeline's segments.
+jump
+    A restore can raise the new store's revision, say from 50 to 1000, to get above all
+    that clients have seen. Without a jump, the store reuses 51 for another write.
 
 Terms for telling stores apart:
 
 store IDs
     The random IDs of the members' logs. A copied disk has the same IDs, and a restored
     store has new ones. The cluster ID is of no use, since equal flags give equal IDs.
+origin
+    A timeline's ancestry, repeated in each segment's header: its family, its parent,
+    and the revision that it inherited. See ``Origin`` in ``headers.py``.
 family
     The timelines that form one history: a store's, and those of the stores that were
     restored from it. See ``families.py``.
 deployment
     One installation, named by ``--initial-cluster-token``. See ``deployments.py``.
+drill
+    A trial restore, beside the running original.
 
 Terms for a running member:
 

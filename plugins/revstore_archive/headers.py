@@ -176,7 +176,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
     """Describes a base backup. It is written after all the parts."""
 
     id: str
-    """Empty only in the stand-in for ``Origin.parent`` that ``catalog.py`` makes."""
+    """Empty only in a stand-in base."""
     position: LogPosition
     time_us: int
     first_segment: int
@@ -188,6 +188,15 @@ class BaseHeader(msgspec.Struct, frozen=True):
     hashes: StateHashes
     """Computed by the member from its own data, for ``revstore archive verify``."""
     elapsed_us: int = 0
+
+    @property
+    def is_stand_in(self) -> bool:
+        """True if there is no such backup, and a restore rebuilds ``Origin.parent``.
+
+        ``catalog.py`` makes up such a header for a timeline whose first base is not
+        complete. It has no parts and no hashes, and is never stored.
+        """
+        return not self.id
 
 
 class PartHeader(msgspec.Struct, frozen=True):
