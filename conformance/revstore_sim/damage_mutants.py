@@ -39,7 +39,7 @@ def rebuilding_member_votes() -> Sequence[Patch]:
 @mutant("damage", seeds=(1,))
 def rebuild_without_fence() -> Sequence[Patch]:
     """A leader lets a member with a new log acknowledge before the fence commits."""
-    original = RebuildService._serve
+    original = RebuildService._serve_fence
 
     def serve(self: RebuildService, sender: int, body: bytes, done: OnResponse) -> None:
         if self._view.is_leader:
@@ -47,7 +47,7 @@ def rebuild_without_fence() -> Sequence[Patch]:
             done(self._view.term.to_bytes(8, "big"))
         original(self, sender, body, done)
 
-    return [(RebuildService, "_serve", serve)]
+    return [(RebuildService, "_serve_fence", serve)]
 
 
 @mutant("damage")

@@ -3,14 +3,14 @@
 The *archive* is a continuous backup. If it has this deployment's data and the server has
 none, a disk was probably lost, and serving an empty store would hide that. The exception
 is a store that still exists elsewhere, at running peers or in PostgreSQL.
-``check_new_store`` asks in this order:
+``check_new_store`` uses the first row that matches:
 
-    exists elsewhere?   the archive               exists by now?   the server
-    ------------------  ------------------------  ---------------  ----------
-    yes                                                            starts
-    no                  has no data                                starts
-    no                  has data, or unreadable   yes              starts
-    no                  has data, or unreadable   no               exits
+    finding                                                   the server
+    --------------------------------------------------------  ----------
+    the store exists elsewhere                                starts
+    the archive is readable, and has no data                  starts
+    the store exists elsewhere after the archive was read     starts
+    otherwise                                                 exits
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ async def check_new_store(
         # On a thread, because reading the archive may wait for the network.
         await asyncio.wrap_future(run_detached(check, "restore"))
     except RevstoreError:
-        # Members that start together may have created the store, and archived it.
+        # Suppose that all members of a new cluster start together. Since we asked, the
+        # others may have created the store, and written the data that we have found.
         if not await exists():
             raise

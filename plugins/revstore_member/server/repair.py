@@ -79,9 +79,11 @@ class Repairs:
             LOG.error("this member's data is damaged", error=f"{damage}")
             phase = Repairing(damage, self.repair.count)
             async with serve_while_repairing(self._listeners, phase, self._setup):
-                # ``_open_intact`` has not done this if the damage was known before.
+                # If the damage was known from the start, ``_open_intact`` has not run,
+                # so the backend has not been converted yet.
                 await self._convert_backend()
                 ids = await self._replace_files(damage)
+                # Only a rebuild returns IDs, with which the member creates its new log.
                 joining = None if ids is None else RejoinInfo(*ids)
                 try:
                     node = await self._opener.open(joining)
@@ -115,10 +117,8 @@ class Repairs:
 
     async def _replace_files(self, damage: Damage) -> Ids | None:
         """Return the IDs for a new log, if the member needs one."""
-        settings = self._settings
-        repair = self.repair
         peers = self._setup.peers
-        consensus = self._plugins.find("consensus", settings.consensus.name)
+        consensus = self._plugins.find("consensus", self._settings.consensus.name)
         is_external = consensus.capabilities.external_log
         support = Support(
             has_peers=peers is not None,
@@ -128,17 +128,23 @@ class Repairs:
             can_refill=is_external or consensus.capabilities.rebuild,
         )
         unsupported = find_unsupported(support)
-        if not is_external:
-            return await repair.run(damage, unsupported or await self._check_not_copy())
+        if is_external:
+            await self._set_cache_aside(damage, unsupported)
+            return None
+        refusal = unsupported or await self._check_not_copy()
+        return await self.repair.run(damage, refusal)
+
+    async def _set_cache_aside(self, damage: Damage, unsupported: str) -> None:
+        """Empty a member whose log is external. It refills from there when it opens."""
         from revstore_member.server.external.session import find_rebuild_obstacle
 
+        repair = self.repair
         repair.check_allowed(damage, unsupported)
-        obstacle = await find_rebuild_obstacle(settings, self._plugins)
+        obstacle = await find_rebuild_obstacle(self._settings, self._plugins)
         size = self._files.sizes().backend
         if obstacle := obstacle or repair.lack_of_room(size, keep_log=False):
             raise repair.give_up(damage, obstacle)
         repair.replace_all(size)
-        return None
 
     async def _check_not_copy(self) -> str:
         """Return a reason against a repair if this is a copy of a running member.

@@ -37,6 +37,8 @@ ASK_TIMEOUT_S = 3.0
 OFFER_TIMEOUT_S = 10.0
 """The time for a peer to connect, flush its backend and begin to send it."""
 RETRY_S = 0.2
+AGREED = b""
+"""The response to ``COPY`` from a peer that will send its snapshot."""
 
 
 class ServerHost:
@@ -63,8 +65,10 @@ class ServerHost:
         log = settings.wal
         if not has_data(settings.data_dir):
             raise CorruptionError("its manifest is missing")
-        places = settings.data_dir, settings.wal_dir, settings.backend.name, log.name
-        with closing(DataDir(*places)) as directory:
+        directory = DataDir(
+            settings.data_dir, settings.wal_dir, settings.backend.name, log.name
+        )
+        with closing(directory):
             options = dict(log.options)
             wal = self._plugins.make_wal(
                 log.name, directory.wal_path, b"", False, options
@@ -73,7 +77,9 @@ class ServerHost:
                 if wal.recovery().metadata:
                     yield wal
                     return
-            # A log without the member's IDs has just been created, by opening it.
+            # The metadata has the member's IDs, so a log without any is not the
+            # member's. Its files were missing, and ``make_wal`` has just created an
+            # empty log.
             directory.remove_new_log()
             raise CorruptionError("its files are missing")
 
@@ -138,9 +144,8 @@ class ServerHost:
                 if responses and isinstance(responses[-1], ApiError):
                     raise TransportError(f"{responses[-1]}")
                 raise TransportError("it sent nothing")
-            # The call fails until there are connections in both directions. An empty
-            # response means that the peer has agreed.
-            if b"" not in responses:
+            # The call fails until there are connections in both directions.
+            if AGREED not in responses:
                 calls.call(peer, COPY, b"", OFFER_TIMEOUT_S, responses.append)
             await asyncio.wait([stream], timeout=RETRY_S)
 

@@ -32,11 +32,17 @@ class BackendCopy:
         self.wal = wal
         self._inbox = inbox
         log = wal.recovery()
-        # The highest index known to be committed. The log's own number may lag, and the
-        # peer's snapshot may be older than the backend that it replaces.
-        self._commit = max(log.hard_state.commit, log.snapshot.index, applied)
+        self._commit_index = max(log.hard_state.commit, log.snapshot.index, applied)
+        """The highest index that this member knows to be committed.
+
+        The commit index in the log can lag behind ``applied``. If the peer's snapshot
+        is older too, the member would otherwise forget commits that it has already
+        applied.
+        """
         self._header: SnapshotHeader
+        """Set once there is a snapshot to install."""
         self._spool: Spool | None = None
+        """The snapshot's temporary file; None if it was already in the inbox."""
 
     def adopt_inbox(self) -> bool:
         """Use the snapshot that a crash left in the inbox, if it is usable."""
@@ -54,7 +60,9 @@ class BackendCopy:
         codec = SnapshotCodec()
         message, header = codec.read_offer(offer)
         self._check_fits(header)
-        # Until now, even a damaged snapshot may have been the only copy of the data.
+        # The inbox may have a snapshot that ``adopt_inbox`` could not use. If the peers
+        # were lost, a salvage might still need it, so delete it only now that a peer
+        # offers a replacement.
         self._inbox.clear()
         return codec.incoming(message, header, b"", self._inbox)
 
@@ -72,11 +80,13 @@ class BackendCopy:
             self._spool.commit()
         state = self.wal.recovery().hard_state
         header = self._header
-        # Raise the term to the snapshot's. If this log is itself being rebuilt, it must
-        # not follow leaders from before the snapshot (``rebuild``, rule 2).
+        # Raise the term to the snapshot's. This log, though intact, may be the new log
+        # of an unfinished rebuild. If the snapshot contains the fence, that rebuild
+        # ends at once, and only our term keeps out leaders from before it (``rebuild``,
+        # rule 2).
         term = max(state.term, header.term)
         vote = state.vote if term == state.term else 0
-        self.wal.append(HardState(term, vote, self._commit), [])
+        self.wal.append(HardState(term, vote, self._commit_index), [])
         self.wal.save_snapshot(header.meta)
 
     def _check_fits(self, header: SnapshotHeader) -> None:
@@ -85,6 +95,9 @@ class BackendCopy:
         first = self.wal.first_index()
         if index + 1 < first:
             raise SnapshotRejected(f"it ends at {index}, but the log begins at {first}")
-        # The snapshot would replace the log, which may be the only copy of a write.
-        if index <= self._commit and self.wal.term(index) not in (None, header.term):
+        # If our entry at this index has another term, installing the snapshot discards
+        # the whole log. That is right for an uncommitted entry. For a committed one,
+        # the two histories have forked, and our log may have the only copy of a write.
+        is_committed = index <= self._commit_index
+        if is_committed and self.wal.term(index) not in (None, header.term):
             raise SnapshotRejected(f"its entry {index} differs from the committed one")

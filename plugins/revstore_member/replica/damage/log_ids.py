@@ -52,6 +52,7 @@ def has_lost_log(cluster: ClusterState, message: Message) -> bool:
 
 def check_log_not_lost(cluster: ClusterState, member_id: int, log_id: int) -> None:
     """Raise OutdatedError if this member has published a different log ID."""
+    # A log without an ID (0) cannot be checked.
     if log_id and not matches_published(cluster, member_id, log_id):
         raise OutdatedError(f"member {member_id:x} has lost its original log")
 
@@ -62,8 +63,10 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
         return False
     if (member := find_peer(cluster, member_id)) is not None:
         return member.member_attributes.log_id != log_id
-    # A removed member may still be needed as a voter. Its removal follows the entry
-    # that published the ID, because only peers are sent entries or snapshots.
+    # The member list lacks this member. Either the new log has yet to receive that
+    # list, or the member has applied its own removal. In that case, peers that have not
+    # applied the removal may still need its vote. It may vote: the leader publishes the
+    # ID only for a current member, so that entry came before the removal.
     return not cluster.is_removed(member_id)
 
 

@@ -188,6 +188,7 @@ def lift_restrictions(files: Files) -> None:
     for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
     if _has_old_outdated_mark(files):
+        # Erase only the text. The file itself still makes a start verify all rows.
         try_note(files, SUSPECT, b"")
 
 

@@ -10,7 +10,8 @@ leader to commit the *fence*, an entry that *publishes* the new ID in the member
 (``rebuild_service``), and follows these rules:
 
 1. Until the fence is committed, the member acknowledges nothing. The fence is therefore
-   on a quorum of other members, which voids every promise that this one has forgotten.
+   on a quorum of other members, and those reject any leader or candidate that lacks it.
+   So a candidate that has counted a vote of the lost log can no longer win with it.
 2. From then on, it only follows leaders from the term of the fence or a later one.
 3. It neither votes nor campaigns until it has applied the fence, and with it every
    entry that it acknowledged before.
@@ -103,8 +104,12 @@ class Rebuild:
         self._end_index = 0
         """The applied index at which the rebuild ended."""
         self._fence_term: int | None = None
+        """The term of the leader that has confirmed the fence; None until one has."""
         self._fence_index: int | None = None if self.active else 0
-        """Both are None until the leader has confirmed that the fence is committed."""
+        """An index at or after the fence; None until a leader has confirmed the fence.
+
+        It is 0 if this process had no fence to wait for.
+        """
         self._is_calling = False
         self._is_publishing = False
         self._warn_at = self._clock.now() + self._warn_interval_s()
@@ -129,8 +134,9 @@ class Rebuild:
         """
         if message.type not in REPLICATION_TYPES:
             return False  # Rule 3.
-        # The leader may still count an acknowledgement from the lost log. Asking for the
-        # fence again makes it forget that.
+        # A heartbeat commits only entries that the leader believes we have. If we lack
+        # them, it counts an acknowledgement from the lost log, and would never send
+        # them. Asking for the fence again makes it forget that acknowledgement.
         is_too_far = (
             message.type is MessageType.HEARTBEAT
             and message.commit > self._consensus.status().last_index
@@ -148,14 +154,14 @@ class Rebuild:
             if self.active:
                 self.active = False
                 self._end_index = self._progress.applied
-                # Make the end durable. This write gives even an idle store something to
-                # sync.
+                # ``is_durable`` waits for a sync. This write clears a mark of the lost
+                # log, if there is one, and gives even an idle store something to sync.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)
         elif self._fence_index is not None:
-            # If the fence is applied and our ID is still not the published one, a later
-            # entry has replaced it.
+            # Before the damage, this member may have proposed to publish its old log's
+            # ID. If that entry is committed after the fence, it overwrites the new ID.
             if self._progress.applied >= self._fence_index:
                 self._publish_again()
         elif self._clock.now() >= self._warn_at:
@@ -204,7 +210,9 @@ class Rebuild:
             (term,) = UINT64.unpack_from(response)
             self._fence_index = int.from_bytes(response[UINT64.size :])
             self._fence_term = max(term, self._fence_term or 0)
-        elif response != NOT_SENT:  # At first, the leader's address is unknown.
+        elif response != NOT_SENT:
+            # NOT_SENT needs no warning or pause: an empty member has no member list, so
+            # at first it does not know the leader's address.
             LOG.warn("the leader has not accepted the new log", reason=f"{response!r}")
             pause_s = self._settings.election_timeout_s
             self._shell.schedule(self._end_call, pause_s)

@@ -76,7 +76,7 @@ class RebuildService:
         self._data_mismatch = data_mismatch
         self._proposer = proposer
         if consensus.capabilities.rebuild:
-            calls.serve(FENCE, self._serve)
+            calls.serve(FENCE, self._serve_fence)
             calls.serve(COPY, self._serve_copy)
 
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
@@ -86,9 +86,7 @@ class RebuildService:
             respond(errors.MEMBER_NOT_FOUND)
         elif self._lifecycle.installing:
             respond(errors.INSTALLING)
-        elif self._data_mismatch() or make_disarm_request(
-            self._alarms, self._member_id
-        ):
+        elif self._data_mismatch() or _has_corrupt_alarm(self._alarms, self._member_id):
             respond(errors.CORRUPT)  # This member's data differs from the others'.
         elif links is None or not self._connectivity.is_reachable(sender):
             respond(NOT_SENT)
@@ -100,7 +98,7 @@ class RebuildService:
             links.send([request])
             respond(b"")
 
-    def _serve(self, sender: int, body: bytes, respond: OnResponse) -> None:
+    def _serve_fence(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step for a fence. Each applied proposal leads back here."""
         log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
         if not is_replacement(log_id):
@@ -115,7 +113,7 @@ class RebuildService:
             if isinstance(result, ApiError):
                 respond(result)
             else:
-                self._serve(sender, body, respond)
+                self._serve_fence(sender, body, respond)
 
         disarm = make_disarm_request(self._alarms, sender)
         if not self._view.is_leader:
@@ -136,6 +134,10 @@ class RebuildService:
 
 def make_disarm_request(alarms: Alarms, member: int) -> rpc_pb2.AlarmRequest | None:
     """Return the request that clears a member's CORRUPT alarm, if it has one."""
-    if all(row.memberID != member for row in alarms.members(rpc_pb2.CORRUPT)):
+    if not _has_corrupt_alarm(alarms, member):
         return None
     return rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="CORRUPT")
+
+
+def _has_corrupt_alarm(alarms: Alarms, member: int) -> bool:
+    return any(row.memberID == member for row in alarms.members(rpc_pb2.CORRUPT))

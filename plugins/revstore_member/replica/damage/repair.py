@@ -61,9 +61,7 @@ from revstore_member.replica.damage.repair_decision import (
     find_refusal,
     find_sources,
 )
-from revstore_member.replica.peers.peer_status import (
-    PeerStatus,
-)
+from revstore_member.replica.peers.peer_status import PeerStatus
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup.layout import (
     CONTACTS,
@@ -173,7 +171,10 @@ class Repair:
     async def _prepare_backend_copy(
         self, damage: Damage, open_log: ExitStack
     ) -> BackendCopy | None:
-        """Return None if the member needs a rebuild instead; see the table above."""
+        """Return None if the member needs a rebuild instead; see the table above.
+
+        The log stays open, and the directory locked, until ``open_log`` is closed.
+        """
         noted = notes.find_restriction(self._files, self._settings.data_dir)
         if isinstance(damage, OutdatedError) or isinstance(noted, OutdatedError):
             return None  # Row 1.
@@ -186,7 +187,9 @@ class Repair:
             return None
         applied, is_marked_outdated = self._read_backend()
         if is_marked_outdated or applied > wal.last_index():
-            # Row 3. Only the backend shows it, and that will be replaced, so add a note.
+            # Row 3. The backend has applied entries that the log lacks, or a leader has
+            # revealed such a loss. The damaged backend may be gone or unreadable at the
+            # next start, so keep the finding in a note.
             try_note(self._files, OUTDATED, b"")
             return None
         return BackendCopy(wal, self._host.inbox, applied)
@@ -220,7 +223,10 @@ class Repair:
     async def _repair_from_peers(
         self, damage: Damage, copy: BackendCopy | None
     ) -> Ids | None:
-        """Ask the peers until the repair succeeds, or the time is up."""
+        """Ask the peers until the repair succeeds, or the time is up.
+
+        ``copy`` is None for a rebuild. The result is that of ``run``.
+        """
         host = self._host
         own_urls = self._settings.peer_urls
         deadline = host.clock.now() + peer_wait_s(self._settings)
@@ -298,8 +304,9 @@ class Repair:
         if self._files.is_set_aside():
             return ""  # The files have moved, so there is no way but forward.
         own = self._files.sizes()
-        # Only the growth over the old files counts, because ``repair_files.make_room``
-        # deletes those if the new data needs their space.
+        # A snapshot and a new backend each take ``size`` bytes. But only their growth
+        # over the old files counts: those are deleted if the new data needs their space
+        # (``repair_files.make_room``). A rebuild also needs room for a second log.
         needs = Sizes(
             snapshot=max(size - own.snapshot, 0),
             backend=max(size - own.backend, 0),
@@ -310,8 +317,8 @@ class Repair:
 
     def _replace_backend(self, copy: BackendCopy, size: int) -> None:
         self._count_repair(size)
-        # A crash can leave any mixture of old and new rows. This note makes the next
-        # start verify all of them.
+        # After a crash in the following steps, the next start may open the damaged
+        # backend again, or a part of it. This note makes that start verify every row.
         self._files.write_note(SUSPECT, b"")
         copy.commit()
         self._files.set_aside(keep_log=True)

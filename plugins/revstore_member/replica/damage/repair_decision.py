@@ -118,21 +118,23 @@ def explain_no_source(
 ) -> str:
     """Return the most helpful reason why ``find_sources`` has found none.
 
-    The first peer of the member's own cluster that matches a row gives the reason:
+    The first peer of the member's own cluster that matches a row gives the reason. A
+    follower's member list may be out of date, so two rows apply only to the leader:
 
-        the peer's member list             believed from   reason
-        ---------------------------------  --------------  --------------------
+        the peer's member list             applies to      reason
+        ---------------------------------  --------------  ----------------------
         lacks the member                   the leader      it was removed
         has it with other URLs             any peer        its flags are wrong
         shows that it has never served     the leader      it must be added again
     """
-    member_id, cluster_id = own_ids or (0, 0)
+    # If the IDs are lost, no peer matches, since no cluster has the ID 0.
+    member_id, cluster_id = own_ids or Ids(member_id=0, cluster_id=0)
     for status in responses:
         if status.cluster_id != cluster_id:
             continue
         member = next((m for m in status.members if m.id == member_id), None)
         if member is None:
-            if status.is_leader:  # A follower's list may be old.
+            if status.is_leader:
                 return "it was removed from the cluster"
         elif member != status.find(own_urls):
             flag = f"--initial-advertise-peer-urls={','.join(member.peer_urls)}"

@@ -99,22 +99,30 @@ class RepairFiles:
                 sync_directory(self._path)
 
     def sizes(self) -> Sizes:
-        parts = self.backend_path, self._wal_path, self._path / DAMAGED
         with self._errors("measure the snapshots"):
             inbox = sum(map(os.path.getsize, self._member.glob("snapshot.*")))
-        return Sizes(inbox, *(_usage(part).total() for part in parts))
+        return Sizes(
+            snapshot=inbox,
+            backend=_usage(self.backend_path).total(),
+            log=_usage(self._wal_path).total(),
+            damaged=_usage(self._path / DAMAGED).total(),
+        )
 
     def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
-        # Both are by device, since the parts may be on different disks.
-        balance = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
+        # All three are by device, since the parts may be on different disks.
+        deletable = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
+        needed = Counter[int]()
         free = {}
+        sizes = needs.snapshot, needs.backend, needs.log
         with self._errors("measure the free space"):
-            for place, size in zip(self._places, needs, strict=False):
+            for place, size in zip(self._places, sizes, strict=True):
                 path = place if place.exists() else self._path
                 device = path.stat().st_dev
                 free[device] = shutil.disk_usage(path).free
-                balance[device] -= size
-        return sum(max(-balance[device] - free[device], 0) for device in free)
+                needed[device] += size
+        return sum(
+            max(needed[device] - free[device] - deletable[device], 0) for device in free
+        )
 
     def is_empty(self) -> bool:
         return _is_empty(self._path)
@@ -123,7 +131,10 @@ class RepairFiles:
         return is_set_aside(self._path)
 
     def set_aside(self, *, keep_log: bool) -> None:
-        """With ``keep_log``, the caller has locked the directory. Raises: LockedError."""
+        """Move the files. Raises: LockedError if the directory is in use.
+
+        With ``keep_log``, the caller must have the log open, and so holds the lock.
+        """
         with self._errors("set the files aside"):
             if keep_log:
                 # This needs no ``damaged.tmp``. A crash leaves a damaged or empty backend,
@@ -150,7 +161,7 @@ class RepairFiles:
         moving = data_dir / MOVING
         if not moving.is_dir():
             if is_set_aside(data_dir):
-                return
+                return  # An earlier call has finished the move.
             self.drop_damaged()
             make_durable(moving)
         # The manifest goes first, so that no start takes what remains for a whole member.
@@ -163,7 +174,8 @@ class RepairFiles:
         # With --wal-dir, a leftover "wal" here would collide with the real log.
         if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
             (member / "wal").rename(member / "wal.unused")
-        # The spare manifest is among these, and so also goes before the data.
+        # Next goes everything in ``member`` but the backend and the log. That includes
+        # the spare copy of the manifest, which must not outlast the data either.
         others = [
             path for path in list_contents(member) if path.resolve() not in places
         ]
@@ -193,6 +205,9 @@ def make_room(files: Files, is_received: bool) -> None:
     if not (sizes := files.sizes()).damaged:
         return
     history = read_note(files, layout.HISTORY, History) or History()
+    # Estimate the snapshot's size. The last repair has recorded what it expected, and
+    # the damaged files are the next best guess. But this snapshot may come long after
+    # that repair, when the backend has grown.
     data_bytes = max(history.copy_bytes or sizes.damaged, sizes.backend)
     if is_received:
         needs = Sizes(backend=int(GROWTH * data_bytes) - sizes.backend)
@@ -276,15 +291,18 @@ def _move_contents(source: Path, target: Path) -> None:
 
 
 def _make_target(source: Path, target: Path) -> None:
-    """Make ``target`` lead to a directory on the file system of ``source``."""
+    """Create ``target`` so that the files in ``source`` can be renamed into it.
+
+    It is a directory if both are on one mount, and else a link to ``source/.damaged``.
+    """
     if target.is_dir():
         return
     local = source.resolve() / ELSEWHERE
     _remove(local)
     make_durable(local)
     try:
-        # Only a rename shows whether both are on one mount: two mounts may have the same
-        # device number.
+        # A rename fails across mounts. Comparing device numbers would not predict that,
+        # since two mounts may share one. So try it with this empty directory.
         local.rename(target)
     except OSError as exc:
         if exc.errno != errno.EXDEV:

@@ -89,11 +89,13 @@ class Scrubber(Component):
             self._task.start()
 
     def _step_if_due(self) -> bool | Job[Any]:
+        """Take one step. Return False to pause, True to go on, or a job to wait for."""
         settings, now = self._settings, self._clock.now
         started_at = now()
         if started_at < self._due_at:
             return False
         verified = self.bytes
+        # The previous step's job has run off the loop, and its time counts too.
         job_s = self._job.seconds if self._job else 0.0
         self._steps = self._steps or self.run_pass()
         try:
@@ -102,11 +104,11 @@ class Scrubber(Component):
             self._steps = self._job = None
             self._due_at = started_at + settings.scrub_interval_s
             return False
-        self._due_at += max(
-            (self.bytes - verified) / settings.scrub_rate_bytes,
-            (job_s + now() - started_at) / TIME_SHARE_MAX,
-            settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX,
-        )
+        # Each of the three limits asks for an interval between steps. The longest wins.
+        for_rate_s = (self.bytes - verified) / settings.scrub_rate_bytes
+        for_time_share_s = (job_s + now() - started_at) / TIME_SHARE_MAX
+        for_step_count_s = settings.heartbeat_s / STEPS_PER_HEARTBEAT_MAX
+        self._due_at += max(for_rate_s, for_time_share_s, for_step_count_s)
         return self._job or True
 
     def on_stopped(self) -> None:
@@ -121,12 +123,14 @@ class Scrubber(Component):
         with closing(Scrub(self._store.backend)) as scrub:
             while not scrub.done:
                 verified = scrub.bytes
-                for finding in (yield from off_loop(partial(scrub.step, STEP_ROWS))):
-                    raise finding.error()
+                findings = yield from off_loop(partial(scrub.step, STEP_ROWS))
+                if findings:
+                    raise findings[0].error()
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
                 self.bytes += scrub.bytes - verified
         # Reading an entry verifies it. Skip unapplied ones, which may still be replaced.
         index, end = 0, min(self._progress.applied, wal.last_index()) + 1
+        # The log may be purged between two steps, so look up its start each time.
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(
                 index, min(index + STEP_LOG_ENTRIES, end), STEP_LOG_BYTES
