@@ -19,7 +19,10 @@ from revstore_features.membership.automatic.messages import Report, roster_urls
 _POD_URL = re.compile(
     r"(\w+://[a-z0-9-]+-)[0-9]+(\.[a-z0-9-]+\.[a-z0-9-]+\.svc(?:\.[a-z0-9.-]+)?:[0-9]+)"
 )
-"""``SCHEME://SET-ORDINAL.SERVICE.NAMESPACE.svc[.DOMAIN]:PORT``, around the ordinal."""
+"""A pod's URL: ``SCHEME://SET-ORDINAL.SERVICE.NAMESPACE.svc[.DOMAIN]:PORT``.
+
+The two groups are the text before and after the ordinal.
+"""
 
 
 def unlisted_urls(urls: Collection[str], members: Iterable[Report]) -> list[str]:

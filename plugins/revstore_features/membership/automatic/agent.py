@@ -164,26 +164,35 @@ class MembershipAgent(Component):
     async def _update_may_promote(self, own: Report) -> None:
         """Hold promotions back while a lost disk would make this member start over.
 
-        A founder that is alone in its roster, and restores from its archive when empty,
-        would then create a second cluster beside the members that have joined since.
-        ``would_restore_alone`` returns False once the archive shows that it has peers.
+        Suppose that A is alone in its roster and has ``--restore-if-empty``, and that B
+        and C join it. If A now loses its disk, its flags name no peer to ask. It
+        restores its archive as a new cluster, while B and C, if they are voters, go on
+        as another.
+
+        A refuses that restore if the archive shows that it has peers. So B and C stay
+        learners until ``would_restore_alone`` finds that there, and returns False. For
+        a member with other flags, ``would_restore_alone`` is None.
         """
         if self._would_restore_alone is not None:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)
             self._may_promote = is_growing and not await self._would_restore_alone()
 
     async def _ping_founder(self, own: Report) -> None:
-        """Query each disconnected member that could create a cluster.
+        """Query the disconnected members that could create a second cluster.
 
-        If it comes back empty, with a roster that omits this member, the query is how it
-        learns that the cluster exists.
+        A founder may come back empty, with an old roster that omits this member. It
+        would never ask us, so only our query shows it that the cluster exists.
         """
-        urls = own.roster[decision.founder(own.roster)]
-        # If our founder is away, query only it: another peer's timeout would delay the
-        # next query. Otherwise query any that is away, since its roster may differ.
-        if urls == own.urls or self._is_connected(own.find(urls)):
+        founder_urls = own.roster[decision.founder(own.roster)]
+        is_founder = founder_urls == own.urls
+        if is_founder or self._is_connected(own.find(founder_urls)):
+            # Any other member may have a roster in which it is the founder.
             away = [seat for seat in own.seats if not self._is_connected(seat)]
             urls = tuple(url for seat in away for url in seat.urls)
+        else:
+            # An empty founder waits only briefly before it creates a cluster. So query
+            # only the founder, or another peer's timeout could delay our next query.
+            urls = founder_urls
         if urls:
             await self._poller.ask(urls)
 

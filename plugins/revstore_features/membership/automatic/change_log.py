@@ -1,7 +1,9 @@
 """Logs each membership change that ``--auto-membership`` makes, and its requester.
 
 These requests arrive at the peer port, so the security log of the client port does not
-see them.
+see them. Like that log, this one leaves out a change that has failed. It has had no
+effect, and its requester tries again after each survey. ``changes`` logs the one
+refusal that concerns security: that of a URL which may not join.
 """
 
 from __future__ import annotations

@@ -43,9 +43,11 @@ class ChangeHandler:
         self._needs_reports = False
 
     def take_report_request(self) -> bool:
-        """Return True once after a URL was refused; then call ``set_member_reports``.
+        """Return whether a URL has been refused since the last call.
 
-        A member that has restarted may list that URL in its ``--initial-cluster``.
+        Another member may have been restarted with that URL in its
+        ``--initial-cluster``. So the caller then asks the members, and passes the
+        result to ``set_member_reports``, in time for the requester's next attempt.
         """
         needs_reports = self._needs_reports
         self._needs_reports = False
@@ -56,11 +58,16 @@ class ChangeHandler:
         self._member_reports = reports
 
     def handle(self, own: Report, proposal: Proposal, *, may_promote: bool) -> str:
-        """Begin a change, or return the reason against it. ``own`` is our report."""
+        """Begin a change, or return the reason against it. ``own`` is our report.
+
+        ``MembershipAgent._update_may_promote`` explains ``may_promote``.
+        """
         change = proposal.change
         if not own.is_leader:
             return errors.NOT_LEADER.message
-        # Two removals that are each safe need not be safe together.
+        # Two requesters may each have found a removal safe for the same member list.
+        # Together, the two could leave no healthy majority, so the second must look
+        # again.
         if proposal.seats != own.seats:
             return "the member list has changed"
         # A change of any kind can carry URLs.
@@ -74,6 +81,8 @@ class ChangeHandler:
         """Return the error of a change that fails at once, or an empty string."""
         membership = self._replica.membership
         change = proposal.change
+        # A change that fails at once calls back before this method returns. Any other
+        # result arrives too late for the response.
         results: list[ApiError | None] = []
         if change.member_id == own.member_id:
             # Hand over first, so that the removal causes no election timeout. The

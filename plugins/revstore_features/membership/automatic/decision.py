@@ -6,6 +6,7 @@ roster   a process's ``--initial-cluster``: the members that it is configured to
 founder  the roster's first name in alphabetical order
 seat     an entry in the cluster's actual member list
 survey   one query to each known peer URL; the response is a ``Report``
+own      as an argument, this process's own ``Report``
 
 A supervisor restarts a process with the same flags, even after it has lost its disk.
 With etcd's static bootstrap, an empty majority would then form a second cluster. Hence
@@ -16,9 +17,9 @@ these rules (docs/design/auto-membership.md):
 3. The peers include everyone that a peer names, and every sender of a query, because the
    founder's own roster may be out of date.
 4. The same processes must report that in consecutive surveys (``is_confirmed``).
-5. A member without a log takes its old seat, or else a new one as a learner. An earlier
-   log may have voted and acknowledged entries, so it does neither until that is safe
-   (``damage.rebuild``).
+5. A member without a log takes its old seat, or else a new one as a learner. It may
+   have lost a log with which it voted and acknowledged entries. So it neither votes nor
+   acknowledges until that is safe (``damage.rebuild``).
 6. A learner is promoted once it has caught up durably.
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it. A
@@ -170,11 +171,13 @@ def decide_start(
 def is_founder(own: Report, survey: Survey) -> bool:
     """Return whether this process is the founder in every known roster (rule 1)."""
     rosters = [report.roster for report in (own, *_reports(survey))]
-    return all(set(each.get(founder(each), ())) == set(own.urls) for each in rosters)
+    founders_urls = [set(roster.get(founder(roster), ())) for roster in rosters]
+    return all(urls == set(own.urls) for urls in founders_urls)
 
 
 def silent_urls(own: Report, survey: Survey) -> list[str]:
     """Return the surveyed URLs that belong to no process that responded (rule 2)."""
+    # A process may have several URLs. A response at one of them accounts for all.
     heard = {url for report in (own, *_reports(survey)) for url in report.urls}
     return sorted(survey.keys() - heard)
 
@@ -182,8 +185,11 @@ def silent_urls(own: Report, survey: Survey) -> list[str]:
 def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
     """Return whether there was a moment at which all peers were empty (rule 4).
 
-    In a single survey, data can move from a peer that is asked late to one that has
-    already responded. A process that gets data never reports its nonce again.
+    A single survey does not show that. B may respond as empty and then join C, and C
+    may lose its disk before it responds. Both have reported no data, yet B has it.
+
+    A process that gets data never reports its nonce again. So if consecutive surveys
+    find the same nonces, these processes were all empty in between.
     """
     processes = [
         {report.nonce for report in (own, *_reports(survey))}
@@ -198,6 +204,7 @@ def take_seat(seat: Seat, leader: Report) -> JoinInfo:
 
 
 def _decide_join(own: Report, leader: Report) -> Wait | Propose | JoinInfo:
+    # ``own.cluster_id`` is 0, unless the data directory once had a member.
     if own.cluster_id not in (0, leader.cluster_id):
         return Wait(
             f"the data directory is from cluster {own.cluster_id:x}, but the peers run "
@@ -310,19 +317,19 @@ def decide_removal(
             return Wait(SILENT_LEADER)
         return Wait(f"there is no leader; {RECOVERY}")
     unwanted = surplus(leader, roster)
-    candidates = [seat for seat in unwanted if only in (0, seat.id)]
+    candidates = [seat for seat in unwanted if not only or seat.id == only]
     if not candidates:
         return None
     healthy = {report.member_id for report in reports if report.is_healthy}
-    # Failed members go first, because they only raise the quorum; the leader goes last.
+    # Failed members go first (False sorts before True), because they raise the quorum
+    # without adding a vote. Among the healthy ones, the leader goes last.
     target = min(candidates, key=lambda s: (s.id in healthy, s.id == leader.member_id))
-    remaining = [seat for seat in leader.seats if seat != target]
-    staying = [seat for seat in leader.seats if seat not in unwanted]
-    # There must be a quorum both after this removal and after the last one.
-    is_safe = keeps_quorum(remaining, healthy) and keeps_quorum(staying, healthy)
+    after_this = [seat for seat in leader.seats if seat != target]
+    after_all = [seat for seat in leader.seats if seat not in unwanted]
+    is_safe = keeps_quorum(after_this, healthy) and keeps_quorum(after_all, healthy)
     if not is_safe and not target.is_learner:
         return Wait("too few of the members that stay are healthy; start them")
-    successors = (s.id for s in staying if s.id in healthy and not s.is_learner)
+    successors = (s.id for s in after_all if s.id in healthy and not s.is_learner)
     change = MemberChange(MemberChangeKind.REMOVE, target.id)
     return Propose(leader, Proposal(change, leader.seats, next(successors, 0)))
 

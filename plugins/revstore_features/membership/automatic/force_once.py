@@ -9,9 +9,12 @@ whether it forces or not. The first row that matches applies:
     --------------------------------------------------  ---------------------------
     has used up this number, or a higher one            ignored
     has an unreadable ``forced``                        ignored
-    is new or restored, so ``forced`` may be lost       ignored
+    is new or restored (see below)                      ignored
     otherwise                                           obeyed, unless the peers
                                                         have a leader
+
+A member that loses its disk loses ``forced`` too, while the flag may still be in its
+configuration. So on a new directory, a number that was used long ago would look unused.
 """
 
 from __future__ import annotations
@@ -45,10 +48,9 @@ class ForceRequest:
     def __init__(self, files: Files, number: int) -> None:
         self._files = files
         self._number = number
-        self._is_recorded = False
         used = read_note(files, layout.FORCED, int)
-        if used is not None:
-            self._is_recorded = number <= used
+        self._is_recorded = used is not None and number <= used
+        """True if ``forced`` has this number, or a higher one."""
         # A damaged note may have held this very number.
         is_damaged = used is None and files.read_note(layout.FORCED) is not None
         is_used = self._is_recorded or is_damaged or not _has_run(files)
@@ -63,8 +65,8 @@ class ForceRequest:
     def use_up(self) -> None:
         """Save the number. Raises: StorageError.
 
-        Call this before the member contacts a peer. A crash then repeats the recovery
-        only while no peer has joined, which is harmless.
+        Call this before the member connects to its peers. After a crash before this
+        call, the next start forces again, which is harmless only if no peer has joined.
         """
         if self._number and not self._is_recorded:
             self._files.write_note(layout.FORCED, b"%d" % self._number)

@@ -60,6 +60,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     member_id: int = 0
     """0 until it runs as a member."""
     cluster_id: int = 0
+    """Until it runs as a member, that of its data directory's former member, or 0."""
     seats: tuple[Seat, ...] = ()
     is_leader: bool = False
     is_healthy: bool = False
@@ -81,7 +82,7 @@ class Proposal(msgspec.Struct, frozen=True):
     seats: tuple[Seat, ...]
     """The member list that the change was decided on."""
     successor: int = 0
-    """The member that takes over if the change removes the leader."""
+    """The member that takes over if the change removes the leader, or 0."""
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -92,6 +93,7 @@ class Query(msgspec.Struct, frozen=True):
     urls: tuple[str, ...] = ()
     """The sender's peer URLs, which the receiver adds to its own surveys."""
     member_id: int = 0
+    """The sender's ID if it is a running member; see ``Report.rejects_sender``."""
     proposal: Proposal | None = None
 
 

@@ -121,7 +121,8 @@ class Newcomer(PeerHandler):
         if files.is_set_aside() or not files.is_empty():
             files.set_aside(keep_log=False)
             LOG.warn("moved the former member's files to the subdirectory 'damaged'")
-        # Last, so that the old log is never opened after a crash.
+        # Delete the notes last. If a crash left the old log without ``removed.json``,
+        # the next start would open it as that of a current member.
         for note in (layout.CONTACTS, layout.REMOVED):
             if files.read_note(note) is not None:
                 files.write_note(note, None)

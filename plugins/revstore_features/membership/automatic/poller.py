@@ -53,7 +53,12 @@ class PeerPoller:
         self._urls.update(urls)
 
     async def survey(self) -> Survey:
-        """Ask all peers. Those that become known meanwhile count as silent."""
+        """Ask all known URLs, and return the report from each, or None.
+
+        A report or a query can name a new URL while this runs. That URL has not been
+        asked, but is in the result with None, like a peer that is down. A founder thus
+        waits for the next survey, instead of overlooking a peer that may have data.
+        """
         reports = await self.ask(sorted(self._urls))
         for report in reports.values():
             self.include(decision.named_urls(report))
@@ -75,19 +80,19 @@ class PeerPoller:
     async def perform(self, step: Wait | Propose | None) -> None:
         """Take a step, and pause until the next survey is due."""
         if isinstance(step, Wait):
-            self._report(step.reason)
+            self._log_wait(step.reason)
         elif step is not None:
             query = replace(self._query, proposal=step.proposal)
             for report in (await self.ask(step.leader.urls, query)).values():
                 if report.refusal:
-                    self._report(f"the leader refuses the change: {report.refusal}")
+                    self._log_wait(f"the leader refuses the change: {report.refusal}")
         await self.pause()
 
     async def pause(self) -> None:
         """Wait until the next survey is due."""
         await self._messenger.sleep(self._pause_s)
 
-    def _report(self, obstacle: str) -> None:
+    def _log_wait(self, obstacle: str) -> None:
         now = self._messenger.clock.now()
         if obstacle != self.obstacle or now >= self._remind_at:
             self.obstacle = obstacle

@@ -8,16 +8,17 @@ all peers in rounds (*surveys*), and after each one asks the leader for the remo
 from __future__ import annotations
 
 from revstore_features.membership.automatic import decision
-from revstore_features.membership.automatic.messages import (
-    Query,
-)
+from revstore_features.membership.automatic.messages import Query
 from revstore_features.membership.automatic.poller import PeerPoller
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 
 DONE_SURVEYS = 4
-"""Consecutive surveys that must find nothing to remove. An unwanted process that is
-still joining would add itself again within that time."""
+"""Consecutive surveys that must find nothing to remove.
+
+One is not enough. If we remove a process that is still joining, it asks for a new seat,
+and we must remove that too.
+"""
 ALL_EMPTY_SURVEYS = 2 * decision.EMPTY_SURVEYS
 """Surveys after which empty members are not expected to create a cluster any more."""
 
@@ -31,9 +32,11 @@ async def remove_surplus(
 ) -> str:
     """Remove the members that ``--initial-cluster`` omits, one at a time.
 
-    Return the reason for giving up, or an empty string on success. If the members that
-    respond are all empty, wait for them to create a cluster only with
-    ``awaits_founding``.
+    Return the reason for giving up, or an empty string on success.
+
+    If all members that respond are empty, they may be about to create the cluster. With
+    ``awaits_founding``, wait for that until the timeout. Without it, give up after
+    ``ALL_EMPTY_SURVEYS``.
     """
     poller = PeerPoller(settings, messenger, Query(settings.cluster_token))
     deadline = messenger.clock.now() + timeout_s
