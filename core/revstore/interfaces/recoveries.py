@@ -14,9 +14,16 @@ All members of a cluster must reach the same answer, so they replicate one recor
     yes                       the removed members kept a quorum     SERVE_SPLIT
     yes                       can rejoin, and has no extra writes   REJOIN
     yes                       otherwise                             STOP
-    no                        an operator chose this branch last    SERVE
+    no                        our branch is the later choice        SERVE
     no                        the other branch has extra writes     STOP
     no                        otherwise                             SERVE
+
+A branch has *extra writes* if it has acknowledged writes that the other one lacks. An
+operator *chooses* a branch by starting it with the flag, and so gives up the other's
+extra writes. If each branch was chosen at some time, the later choice wins.
+
+The first three rows are for a member that meets a former peer, and the others for one
+that compares itself with its archive.
 
 The encoded field names are part of the stored data and of the peer protocol. See also
 docs/design/identity.md.
@@ -79,7 +86,11 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
 
     restores: tuple[Restore, ...] = ()
     forced: tuple[ForcedRecovery, ...] = msgspec.field(default=(), name="forcings")
-    """The forced recoveries since the last restore, which replaces all members."""
+    """The forced recoveries since the last restore.
+
+    A restore drops the earlier ones. It creates new members, and those may get the very
+    IDs that an earlier recovery has removed.
+    """
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
 
@@ -126,13 +137,17 @@ class Findings(NamedTuple):
     can_rejoin: bool = False
     """After a removal, this member joins again by itself (``--auto-membership``)."""
     has_more: bool = False
-    """This member may have acknowledged writes that the other branch lacks."""
+    """This member may have extra writes, which the other branch lacks."""
     other_has_more: bool = False
-    """The other branch has acknowledged writes that this member lacks."""
+    """The other branch has extra writes, which this member lacks."""
     chosen_at: float = 0.0
-    """``Recoveries.chosen_at`` of this member."""
+    """The Unix time at which an operator last chose our branch, or 0 for never."""
     other_chosen_at: float = 0.0
-    """The time at which an operator last chose the other branch, or restored it."""
+    """The same for the other branch, or the time of the restore that created it.
+
+    A restore in this store's place is a choice too. Our own restore need not count,
+    because we are compared only with branches that split off after it.
+    """
 
 
 class Verdict(StrEnum):
@@ -153,6 +168,8 @@ def decide(found: Findings) -> Verdict:
             return Verdict.REJOIN
         # Only an operator may give up writes that may have been acknowledged.
         return Verdict.STOP
+    # These times may be from two machines. Their clocks must differ by less than the
+    # time between the two choices.
     if found.chosen_at > found.other_chosen_at:
         # The operator has given up whatever the other branch had by then.
         return Verdict.SERVE

@@ -124,6 +124,7 @@ class DigestCheck(Component):
 
     def _start(self, peers: list[int]) -> None:
         marker = self.digests.marker_index
+        # Compare at a marker that no round has used yet, whichever member proposed it.
         is_at_marker = marker > self._last_index
         index = marker if is_at_marker else self._replica.applied
         self._last_index = index
@@ -161,7 +162,7 @@ class DigestCheck(Component):
         if any(current.digests.values()):
             self.digests.get(current.index, partial(self._compare, current))
         else:
-            self._compare(current, {})  # There is no reason to take our own digest.
+            self._compare(current, {})  # No peer has a digest, so we need none either.
         if current.etcd_peers:
             self._compare_hashes(current.etcd_peers)
 

@@ -4,6 +4,10 @@ Each *aspect* of the data (the keys, the leases, the users...) is compared by a 
 For each aspect, the members with equal checksums form a *side*. The members outside the
 majority's side are reported as *odd*; without a majority, all sides are.
 
+For example, we are A, and B has our checksum of the keys, while C, D and E share
+another. B is then on ``OUR_SIDE``, the other three are on the side {C, D, E}, and A and
+B are odd.
+
 Invariants:
 
 1. A difference stands until that aspect has been compared again, or the peer has been
@@ -101,17 +105,23 @@ class Differences:
     ) -> None:
         """``equal`` has the peers with our value, and ``others`` the rest's values."""
         sides = self._sides.setdefault(aspect, {})
-        was_odd = self.blames.get(aspect) == Blame(frozenset({self._replica.member_id}))
-        if was_odd and any(sides.get(peer, OUR_SIDE) != OUR_SIDE for peer in equal):
-            # We were the only odd member, and now match a peer that differed. So it is
-            # our data that has changed, and the absent peers' results are obsolete too.
+        only_us = Blame(frozenset({self._replica.member_id}))
+        was_odd_alone = self.blames.get(aspect) == only_us
+        has_new_match = any(sides.get(peer, OUR_SIDE) != OUR_SIDE for peer in equal)
+        if was_odd_alone and has_new_match:
+            # Say that B and C agreed against us, and now we match B while C is down. It
+            # is our data that has changed, so we match C too. Keeping C's old result
+            # would report C as odd.
             sides.update(dict.fromkeys(sides, OUR_SIDE))
         sides.update(dict.fromkeys(equal, OUR_SIDE))
         compared = equal | others.keys()
         for peer, value in others.items():
             side = frozenset(other for other in others if others[other] == value)
-            # Keep the old side, with its absent peers, unless it has split or grown.
-            if sides.get(peer, OUR_SIDE) & compared != side:
+            # Say that B and C were on the side {B, C}, and now C is down. B keeps that
+            # side, or the two would no longer count as agreeing with each other. So
+            # replace a side only if it has changed among the peers that were compared.
+            old_side = sides.get(peer, OUR_SIDE)
+            if side != old_side.intersection(compared):
                 sides[peer] = side
 
     def retain(self, peers: Collection[int]) -> None:

@@ -39,7 +39,11 @@ UNFINISHED_MAX = 16
 
 
 class Aspect(StrEnum):
-    """The parts of a digest. If a definition changes, its name must change too."""
+    """The parts of a digest.
+
+    Members compare the parts that have the same name. So a release that computes one
+    differently must rename it, or its data would seem to differ during an upgrade.
+    """
 
     REVISION = "revision"
     COMPACTION = "compaction"
@@ -154,6 +158,7 @@ class Digests:
         self._unfinished += 1
         digest: Digest = {
             Aspect.REVISION: store.revision,
+            # Both -1 and 0 mean that nothing has been compacted.
             Aspect.COMPACTION: max(store.compact_revision, 0),
             Aspect.LEASES: replica.lessor.checksum,
             Aspect.AUTH_ENABLED: int(replica.auth.enabled),
@@ -201,7 +206,8 @@ class Digests:
             if sums.is_read:
                 done(sums)
             else:
-                # If a snapshot replaces the store first, the sums stay unknown.
+                # No regular flush has come, so ask for one. If a snapshot replaces the
+                # store first, the sums stay unknown, and the digest omits them.
                 self._flusher.when_flushed(lambda error: done(sums))
 
         schedule(collect, min(FLUSH_WAIT_S, self._replica.settings.digest_check_s))

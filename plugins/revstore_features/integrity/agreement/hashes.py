@@ -77,9 +77,11 @@ class HashCheck:
             return
         self._is_running = True
         start = _Start(replica.applied, store.revision, store.compact_revision)
-        # Busy members are comparable only at a specific revision. A peer refuses that
-        # if it has compacted past it, and answers from a cache if it has compacted
-        # exactly there, as idle clusters do. In those cases, ask for the current one.
+        # Busy members are each at another revision, so we must name the one to hash.
+        # That fails if a peer has compacted past it. And if the peer has compacted
+        # exactly there, as idle clusters do, it responds with the hash that it cached
+        # during that compaction. So ask for the current revision if we are idle, or
+        # were refused.
         is_idle = store.revision in (self._last_revision, store.compact_revision)
         revision = CURRENT if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision
@@ -91,7 +93,8 @@ class HashCheck:
                 return
             is_complete = len(result.other_reports) == len(peers)
             self._was_refused = revision != CURRENT and not is_complete
-            # Waits do not count, or an election would put off the next check for long.
+            # Count only the time spent on hashing. If a wait of 5 s for an election
+            # counted too, it would put off the next comparison by 250 s.
             hashing_s = self._corruption.hashing_s - earlier_s
             self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
             self._reads.read(partial(self._finish, start, result))
@@ -121,14 +124,20 @@ class HashCheck:
         if peer.missing or not start.revision <= peer.revision <= store.revision:
             return {Aspect.REVISION: False}
         matches: dict[str, bool] = {Aspect.REVISION: True}
-        if result.revision != CURRENT and store.compact_revision >= result.revision:
-            return matches  # A cached hash has the previous compact revision.
+        is_specific = result.revision != CURRENT
+        if is_specific and store.compact_revision >= result.revision:
+            # A compaction has reached the requested revision meanwhile. The peer may
+            # have sent its cached hash, which comes with the compact revision from
+            # before that.
+            return matches
         low, high = start.compact_revision, max(store.compact_revision, 0)
         matches[Aspect.COMPACTION] = low <= max(peer.compact_revision, 0) <= high
-        # Hashes are comparable only if they cover the same range of revisions.
-        has_moved = {local.revision, peer.revision} != {start.revision}
-        is_same_revision = result.revision != CURRENT or not has_moved
-        if is_same_revision and peer.compact_revision == local.compact_revision:
+        # A hash covers the revisions from the compact one to the hashed one, and both
+        # ends must be equal. With ``CURRENT``, we know that only if no write came
+        # between.
+        had_no_write = local.revision == peer.revision == start.revision
+        has_same_end = is_specific or had_no_write
+        if has_same_end and peer.compact_revision == local.compact_revision:
             matches[Aspect.KEYS] = peer.hash == local.hash
         return matches
 
@@ -147,10 +156,11 @@ class HashCheck:
 
 def _values(start: _Start, report: HashReport) -> Values:
     """Return the values by which differing peers are grouped with each other."""
+    # Under load, two peers with the same wrong data respond at different revisions. So
+    # group them only by whether they are behind us or ahead of us.
+    is_behind = report.missing or report.revision < start.revision
     return {
-        # Under load, equal peers respond at different revisions. So only distinguish
-        # those that are behind from those that are ahead.
-        Aspect.REVISION: report.missing or report.revision < start.revision,
+        Aspect.REVISION: is_behind,
         Aspect.COMPACTION: report.compact_revision,
         Aspect.KEYS: report.hash,
     }

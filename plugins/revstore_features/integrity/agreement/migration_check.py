@@ -93,6 +93,7 @@ async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) 
         DivergedError: too many of them have other data.
         Unavailable: the member has stopped.
     """
+    # By member. One that has not been compared yet has no entry.
     is_equal = {replica.member_id: True}
 
     def record(results: Mapping[int, Matches]) -> None:

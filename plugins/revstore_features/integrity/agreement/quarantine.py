@@ -60,7 +60,8 @@ class Quarantine:
             replica.calls.serve(VERDICT_CALL, self._serve_verdict)
         if (note := files.read_note(layout.OUTVOTED)) is not None:
             names = set(note.decode(errors="replace").split()).intersection(Aspect)
-            # On a full disk, only an empty file could be written.
+            # The file is empty if the disk was full when it was written. The quarantine
+            # must hold anyway, so assume that the keys differed.
             self._aspects = frozenset(names or {Aspect.KEYS})
             self._announce()
 

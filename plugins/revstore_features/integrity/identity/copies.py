@@ -123,15 +123,16 @@ class CopyCheck:
         return frozenset(member.raft_attributes.peer_urls)
 
     async def _ask(self, urls: frozenset[str]) -> tuple[Responder, bool]:
-        """Return the process that responds at ``urls``, and ``_is_connected_elsewhere``."""
+        """Return ``CopyFindings.responder`` and ``is_connected_elsewhere``."""
         replica = self._replica
         statuses = await ask_for_status(self._messenger, replica, urls)
         responder = Responder.NONE
         is_connected = False
         if any(map(self._is_own, statuses)):
             responder = Responder.ITSELF
-            # This may be a cloned machine. Ask the peers only if the token suggests
-            # that, because a dead peer would delay the start.
+            # A cloned machine can reach itself too, and only the peers can reveal that.
+            # But a peer that is down would delay the start, so ask them only if the
+            # token has changed.
             if self._flags.has_new_token(self._recorded):
                 is_connected = await self._is_connected_elsewhere()
         elif any(map(self._is_original, statuses)):
@@ -150,8 +151,8 @@ class CopyCheck:
         return status.identity is not None and status.identity.process == self._process
 
     def _is_original(self, status: PeerStatus) -> bool:
-        # A stale DNS record can lead the original to its copy. So a process that is in
-        # doubt itself does not count.
+        # If we are the original, a stale DNS record can lead us to our copy. So believe
+        # only a process that has passed this check itself.
         return status.member_id == self._replica.member_id and not status.may_be_copy
 
     def _act(self, verdict: CopyVerdict) -> None:

@@ -18,9 +18,10 @@ So a starting member requests the status at its own URLs in the member list.
     6  both its token and its URLs have changed                  a copy
     7  otherwise                                                 presumed the original
 
-A cloned machine may resolve the original's host name to itself. It is recognized by a
-new token, together with a peer that is already connected to its member ID, or with an
-earlier finding that it is a copy.
+A clone of the original's whole machine may resolve the original's host name to itself,
+and so receive its own request. Such a process skips row 3, and is a copy by row 4, if
+it has a new token and there is a second sign: a peer is already connected to its member
+ID, or it has been found to be a copy before.
 
 ``copies`` gathers the findings and acts.
 """
@@ -112,7 +113,7 @@ class CopyFindings(NamedTuple):
     @property
     def is_certain(self) -> bool:
         """True in rows 1 and 2, which need no status request."""
-        own_urls = self.flags.applied_to(DEFAULT_FLAGS).peer_urls
+        own_urls = self.flags.peer_urls or DEFAULT_FLAGS.peer_urls
         return self.is_called or (self.is_alone and self.listed_urls == own_urls)
 
 
@@ -141,16 +142,20 @@ def decide_copy(found: CopyFindings) -> CopyVerdict:
 
     record = found.recorded
     if found.responder is not Responder.NONE:
-        # Remember this, because the original may be down at the next start. A suspicion
-        # from flags alone is not saved, so that correcting them ends it.
+        # Row 4. Remember it, because the original may be down at the next start. Rows 5
+        # and 6 are not remembered, so an operator can undo them by correcting the
+        # flags.
         record = replace(record, is_copy=True)
     reason = _find_evidence(found, record)
     if not reason:
-        # Row 7. The original may only be down, so keep asking while there are peers.
+        # Row 7. This can still be a copy whose original is down for the moment. So keep
+        # asking, unless there are no peers that a copy could disturb.
         action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
         return CopyVerdict(action, as_original)
     if found.has_called_peers:
-        # Its connections cannot be taken back. After a restart, it waits instead.
+        # It was presumed to be the original, and its connections displace the real
+        # one's. Exiting closes them. At its next start, it finds the evidence first,
+        # and waits.
         return CopyVerdict(CopyAction.EXIT, record, reason)
     if found.is_alone:
         # A copy without peers is harmless. But while it is listed at the original's URLs,

@@ -76,7 +76,8 @@ def decide_force(found: ForceFindings) -> ForceAction:
     if found.age is FlagAge.REBOOTED:
         # After a power failure, the other machines may take any time to return.
         return ForceAction.IGNORE
-    # This is a second recovery, unless the peers are only restarting too.
+    # The quorum is lost again, and the operator may have restarted this member to force
+    # it a second time. But all members may also be restarting, so first give them time.
     return ForceAction.FORCE if found.has_waited else ForceAction.WAIT
 
 
@@ -104,9 +105,11 @@ def runs_on_copy(
     This applies ``decide_copy`` to a process that has not opened its peer port yet. Any
     sign of its member ID in ``statuses`` therefore comes from another process.
     """
+    # A peer's connection to our member ID normally leads to the original. But if this
+    # member has just crashed, it may be the dead connection to its previous process. A
+    # copy always obeys the flag, so with a leftover one, that mistake would split the
+    # cluster at an ordinary restart.
     is_connected = any(status.is_connected_to(member_id) for status in statuses)
-    # After a crash, a peer may still have its connection to the previous process. That
-    # must not turn a leftover flag into a split.
     if is_connected and age is FlagAge.NEW:
         return True
     listed_urls = frozenset(
@@ -116,15 +119,18 @@ def runs_on_copy(
         if member.id == member_id
         for url in member.peer_urls
     )
-    # URLs that differ from the member list suggest a copy, but only if the operator has
-    # just changed a flag. After 'member update', an original's can differ for good.
+    # Row 5 of ``decide_copy`` takes a forced member for a copy if its URLs are not the
+    # listed ones. But after 'member update', an original can run with outdated URLs in
+    # its flags for good. So use that row only if a peer has listed our URLs, and the
+    # operator has just added the flag or changed the URLs.
     has_new_flags = age is FlagAge.NEW or flags.has_none_of(recorded.peer_urls)
+    may_judge_by_urls = bool(listed_urls) and has_new_flags
     has_original = any(status.member_id == member_id for status in statuses)
     found = CopyFindings(
         flags,
         recorded,
         listed_urls,
         Responder.ORIGINAL if has_original else Responder.NONE,
-        is_forced=bool(listed_urls) and has_new_flags,
+        is_forced=may_judge_by_urls,
     )
-    return bool(decide_copy(found).reason)
+    return bool(decide_copy(found).reason)  # Only the verdict on a copy has a reason.

@@ -14,9 +14,9 @@ that kept their quorum and served clients all along, and those must not stop.
     has a recovery that removed us    SURVIVOR         are ignored; ``decide`` says
                                                        whether this member stops
     lists us as a member              MEMBER           count
-    omits us; we were connected       SUSPECT          count unless a read has
-                                                       disproved them (see below)
-    omits us; we never were           FORMER_MEMBER    count
+    omits us, and this process has    SUSPECT          count unless a read has
+    been connected to it                               disproved them (see below)
+    omits us                          FORMER_MEMBER    count
 
 A survivor may also be unreachable, or have no record of its recovery. So if a rejection
 comes from a peer that is silent, or that this process was once connected to, a
@@ -75,8 +75,9 @@ def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> P
         return PeerKind.SURVIVOR
     if peer.lists(member_id):
         return PeerKind.MEMBER
-    # We were running when it dropped us, so an ordinary removal should be in our log
-    # too. Without a connection, we may simply have been removed while we were down.
+    # If we were connected, we were running when it dropped us. An ordinary removal
+    # would then reach our log too, so this may be a survivor that has no record.
+    # Otherwise, we may simply have been removed while we were down.
     return PeerKind.SUSPECT if was_connected else PeerKind.FORMER_MEMBER
 
 
@@ -87,8 +88,9 @@ def had_majority(
 ) -> bool:
     """Return whether the removed members had a working quorum during a recovery.
 
-    They did if one of them has had a leader since before it, or has recorded that
-    earlier. This compares two durations, so the machines' clocks need not agree.
+    They did if one of them has had a leader since before it: for example, for an hour,
+    when the recovery is 10 minutes old. Each duration is measured on one machine, so
+    the clocks need not agree. They also did if one has found that earlier (``splits``).
     """
     age_s = survivor.unix_time - recovery.unix_time
     # A negative age proves nothing: the survivor's clock has been set back.
@@ -161,8 +163,9 @@ class RecoveryCheck:
             case PeerKind.MEMBER:
                 self._set_ignored(peer.member_id, set())
                 if peer.identity is not None:
-                    # Otherwise, a rolling restart would make the quorum look younger
-                    # than a recovery that it has worked through.
+                    # ``majority_s`` begins at 0 in each process. After a rolling
+                    # restart, all members would thus seem to have been down during a
+                    # recovery, although the quorum was never lost.
                     replica.leadership.inherit_majority(peer.identity.majority_s)
             case PeerKind.SUSPECT:
                 pass  # Keep the result of ``_verify_rejection``.
@@ -175,7 +178,9 @@ class RecoveryCheck:
         recovery = survivor.find_recovery_without(self._replica.member_id)
         assert recovery is not None
         assert survivor.identity is not None
-        # The members that have joined the survivor reject us too.
+        # The members that have joined the survivor reject us too. Its list may still
+        # have the removed ones, until it has replayed its log, but those are on our
+        # side.
         its_members = {member.id for member in survivor.members} - recovery.removed
         self._set_ignored(survivor.member_id, its_members)
         removed = [
@@ -208,8 +213,9 @@ class RecoveryCheck:
                 self._set_ignored(peer, {peer})
                 self._report_split(peer)
 
-        # Only a quorum that is older than the rejection may overrule it. A newer one
-        # may consist of members that were down during the recovery.
+        # Suppose that two of three members were down during the recovery. When they
+        # return, they elect a leader, and a read succeeds, yet they must stop. So the
+        # read counts only if we have had a quorum since before the first rejection.
         if replica.leadership.majority_s() > self._removal.waited_s():
             replica.read(on_read)
             replica.shell.request_pump()
@@ -225,7 +231,8 @@ class RecoveryCheck:
         """Record the split, so that a restart does not forget it, and report it."""
         replica = self._replica
 
-        # The quorum may just have been lost, so a read or a write must confirm it.
+        # The report says that both sides take writes, but we may just have lost our
+        # quorum. So report only after the write below, or else a read, has succeeded.
         def on_confirmed(is_confirmed: bool) -> None:
             if is_confirmed:
                 self._report_split(survivor)

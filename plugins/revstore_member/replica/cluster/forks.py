@@ -3,9 +3,10 @@
 Raft assumes that two entries with the same index and term are equal, so it would merge
 the two histories without noticing. A fork has one of two causes:
 
-1. A majority restarts with new logs, either empty or restored from the backup that the
-   cluster first started from. Their leader then sends a log ID that differs from the
-   one in our member list.
+1. A majority *starts over* without this member: it gets new logs, either empty or
+   restored from the backup that the cluster first started from. Its cluster ID and
+   member IDs are the same as before. But each log has an ID too (``damage.log_ids``),
+   so its leader sends another log ID than the one in our member list.
 2. ``--force-new-cluster`` removes members that are still running.
 """
 
@@ -28,10 +29,13 @@ class Forks(Component):
     def __init__(
         self, cluster: ClusterState, progress: ApplyProgress, forced_index: int
     ) -> None:
-        """``--force-new-cluster``'s removals end at the entry ``forced_index``, if not 0."""
+        """``forced_index`` is 0, unless this start has ``--force-new-cluster``.
+
+        It is then the index of the last entry that the flag has appended to the log.
+        """
         self._cluster = cluster
         self._progress = progress
-        self._log_ids: dict[int, int] = {}
+        self._checked_log_ids: dict[int, int] = {}
         """The log ID that each member sent last, if it needs no further check."""
         self._started_over: set[int] = set()
         """The members whose log ID differs from the member list (cause 1)."""
@@ -49,15 +53,18 @@ class Forks(Component):
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message. Raises: StorageError."""
         sender = message.sender
+        # Cause 2. The transport rejects removed members too, but only after a grace
+        # period. Until then, a higher term from one of them would depose this member.
         if self._forced_index:
-            # The links reject removed members too, but only after a grace period.
             if self.is_forcing:
-                return False
+                return False  # The flag removes every other member.
             self._forced_out = frozenset(self._cluster.removed())
             self._forced_index = 0
-        # Members send their log ID in the ``vote`` field.
-        if message.vote and message.vote != self._log_ids.get(sender):
-            self._check_log_id(sender, message.vote)
+        # Cause 1. Heartbeats and the messages of an election have the sender's log ID
+        # in their ``vote`` field. The others have 0 there.
+        log_id = message.vote
+        if log_id and log_id != self._checked_log_ids.get(sender):
+            self._check_log_id(sender, log_id)
         # Drop only a leader's messages. As a follower, such a member is harmless, and
         # finds out from our log that it must stop.
         if sender in self._started_over and message.type in REPLICATION_TYPES:
@@ -68,9 +75,12 @@ class Forks(Component):
     def _check_log_id(self, member: int, log_id: int) -> None:
         cluster = self._cluster
         known = cluster.member(member)
-        # The entry that publishes the ID may not be applied yet.
-        is_final = known is not None and known.member_attributes.log_id != 0
-        self._log_ids[member] = log_id if is_final else 0
+        if known is not None and known.member_attributes.log_id:
+            self._checked_log_ids[member] = log_id
+        else:
+            # We have yet to apply the entry that publishes this member's log ID. Until
+            # then, any ID matches, so check again at the next message.
+            self._checked_log_ids.pop(member, None)
         if matches_published(cluster, member, log_id):
             self._started_over.discard(member)
         else:

@@ -4,8 +4,9 @@ The record is ``Recoveries``, and every member has a copy of it. There are two k
 addition that a member must make before it serves:
 
 - **The jump after a restore.** Clients may have seen later revisions than the restored
-  one, so the store *jumps* to a much higher revision. The members may have been restored
-  at different times, so the leader chooses it, in the first request of its term.
+  one, so the store *jumps* to a much higher revision. That revision is taken from the
+  clock, so members that each chose it during their own restore would disagree. The
+  leader therefore proposes it, as the first request of its term.
 - **Uses of ``--force-new-cluster``** that only some members know of (``share``).
 """
 
@@ -73,8 +74,8 @@ class RecoveryRecord(Component):
     def propose_if_due(self) -> None:
         """Propose the next addition, if there is one. A failed one is retried.
 
-        Call this as soon as the member leads. Any other write, such as the expiry of a
-        lease, would otherwise reuse a revision before the jump.
+        Call this as soon as the member leads. If another write, such as the expiry of a
+        lease, came before the jump, it would get a revision that clients may have seen.
         """
         if self._is_proposing or not self._view.leader:
             return
@@ -90,6 +91,7 @@ class RecoveryRecord(Component):
             self.propose(jump, self._on_jump_finished)
         elif self._must_share:
             self._is_proposing = True
+            # Leave out the restores: in an entry, a restore means "jump now".
             additions = replace(self._store.recoveries, restores=())
             self.propose(additions, self._on_shared)
 
@@ -99,7 +101,8 @@ class RecoveryRecord(Component):
         def on_result(result: ApplyResult | ApiError) -> None:
             is_applied = isinstance(result, ApplyResult)
             if is_applied:
-                # A restarting member uses the record before it has replayed its log.
+                # The entry is durable, but that is not enough: after a restart, the
+                # checks read the record from the backend before the log is replayed.
                 self._flusher.sync_soon()
             done(is_applied)
 
@@ -120,8 +123,11 @@ class RecoveryRecord(Component):
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
-        # A store that has served without a jump was run by a release that lacks the
-        # record. Some members may still run that release, and would ignore a jump.
+        # The restored store may first have been run by a release that lacks the record,
+        # and so has served without a jump. It must not jump now: members that still run
+        # that release would ignore the entry, and their revisions would differ from
+        # ours. The signs are a write, or a log ID, which a member publishes when it
+        # starts.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

@@ -12,7 +12,8 @@ A forced recovery, in a cluster of A, B and C:
 4. If they were down, they must not serve: together they are a majority of the old
    member list, and would accept writes that A never sees.
 5. If they were only cut off from A, they have served clients all along, and must go on.
-   They know this case by having had a leader for longer than the record's age.
+6. Two durations tell these cases apart. If the recovery was 10 minutes ago, and B has
+   had a leader for an hour (``majority_s``), then B and C worked right through it.
 
 A copied data directory:
 
@@ -40,14 +41,15 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     may_be_copy: bool
     """True while the member connects to no peer, because it may run on a copy.
 
-    A stale DNS record can lead the original to its copy. This field keeps the
-    original from concluding that the responder is the real member.
+    Suppose that the real B restarts, and a stale DNS record leads its request (step 3)
+    to the copy. Without this field, the real B would conclude that it is the copy.
     """
     connected: frozenset[int] = msgspec.field(name="linked")
     """The members that this one has a connection to.
 
-    A cloned machine may resolve the original's name to itself, and so get its own
-    response. It then finds the original here, as a connection that it has not made.
+    A clone of B's whole machine may resolve B's host name to itself, and so get its own
+    response in step 3. It can then ask A and C. The clone has not connected to them
+    yet, so if they report a connection to B, that must be the real B.
     """
     unix_time: float
     """The member's current time.
@@ -69,7 +71,9 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     has_confirmed_forcings: bool = True
     """Always True: ``own_recoveries`` has only those whose removals are in the log.
 
-    Without this field, a peer that keeps no ``recoveries`` would not trust them.
+    Only a release that keeps no ``recoveries`` reads this field. If it were missing,
+    such a peer would ignore the recovery that removed it for as long as the survivor
+    still lists it as a member, that is, until the survivor has replayed its log.
     """
     recoveries: Recoveries | None = None
     """The cluster's record of forced recoveries; None if this release keeps none."""

@@ -23,17 +23,24 @@ CHILDREN_MAX = 1000
 """Limit on the entries that are examined, so that a huge directory delays no start."""
 DEFAULT_SUFFIXES = (".etcd", ".revstore")
 """Without ``--data-dir``, etcd and revstore append these to the member's name."""
-PARTS = ("snap/db", "manifest.spare", "directory.id", "*.wal")
-"""Files that show a path to be ``member`` or one of its subdirectories."""
+INNER_FILES = ("snap/db", "manifest.spare", "directory.id", "*.wal")
+"""Files that a data directory has only in ``member`` or below, and never at its top.
+
+If ``--data-dir`` has one, it is a part of a store, such as ``member/wal``. That store's
+top can be out of sight, for example because only this part is mounted.
+"""
 
 
 def check_no_store_nearby(settings: MemberSettings) -> None:
     """Raise ConfigError if ``--data-dir`` has no store, but one lies close to it.
 
-    Directories side by side are separate stores, unless only their suffixes differ.
+    A sibling counts only if it has the same name apart from the suffix. So ``a.etcd``
+    is close to ``a.revstore``, whereas ``b.revstore`` is just another member's store.
     """
     if _is_store(settings.data_dir) or os.path.isfile(settings.data_dir):
-        return  # If it is etcd's or a file, opening it says what to do with it.
+        # No empty store will be created. If the path has etcd's data or is a file, the
+        # attempt to open it fails with advice of its own.
+        return
     path = Path(os.path.abspath(settings.data_dir))
     for relation, other in _candidates(path):
         if _is_store(other):
@@ -43,7 +50,7 @@ def check_no_store_nearby(settings: MemberSettings) -> None:
                 "--data-dir elsewhere, or move that directory away"
             )
     with suppress(OSError):
-        if any(any(path.glob(pattern)) for pattern in PARTS):
+        if any(any(path.glob(pattern)) for pattern in INNER_FILES):
             raise ConfigError(
                 f"refusing to create an empty store in {path}, which holds a part of a "
                 "data directory. Set --data-dir to the directory that contains 'member'; "
@@ -57,7 +64,10 @@ def nested_stores(path: Path) -> list[Path]:
 
 
 def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
-    """Yield each directory that may have been meant, with where ``path`` lies from it."""
+    """Yield each directory that may have been meant, as (relation, directory).
+
+    The relation is for the error message, which reads: ``path`` is "inside" that store.
+    """
     if path.suffix in DEFAULT_SUFFIXES:
         for suffix in (*DEFAULT_SUFFIXES, ""):
             yield "beside", path.with_suffix(suffix)
@@ -65,6 +75,7 @@ def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
         yield "one level above", child
     real = Path(os.path.realpath(path))
     yield "inside", real.parent
+    # Further up, look only for a store whose ``member`` directory contains the path.
     for parent in real.parents:
         if parent.name == "member":
             yield "inside", parent.parent

@@ -5,7 +5,7 @@ replicates. A directory from before that record has these files (*notes*) instea
 
     file                  content                                     becomes
     --------------------  ------------------------------------------  -----------------
-    forcings.json         this member's own forced recoveries         the same
+    forcings.json         this member's own forced recoveries         ``forced``
     outlived.json         former peers' recoveries, during which      ``splits``
                           this cluster kept its quorum
     member/archive.json   ``is_forced``: the operator chose this      a recovery with
@@ -36,15 +36,19 @@ UPLOAD_RECORD = "member/archive.json"
 def convert_notes(
     files: Files, wal: Wal, store: Store, member_id: int, unix_time: float
 ) -> None:
-    """Convert and remove the notes, if there are any. Raises: StorageError."""
+    """Convert and remove the notes, if there are any. Raises: StorageError.
+
+    ``unix_time`` is now. It becomes the time of ``is_forced``, which has none.
+    """
     noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
     splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
     uploads = read_note(files, UPLOAD_RECORD, dict[str, Any]) or {}
     was_chosen = uploads.pop("is_forced", False)
     if not (noted or splits or was_chosen):
         return
-    # If a backup was copied over the directory, the note is newer than the log. So a
-    # recovery counts only if the log has its removals.
+    # An operator may have undone a recovery by copying older files over the directory,
+    # which leaves the note behind. So a recovery counts only if the log has its
+    # removals.
     removed = logged_removals(wal, store)
     recoveries = [
         replace(recovery, survivor=member_id)
