@@ -4,8 +4,15 @@ Both look at one *span* at a time: a part of a *timeline*, one store's history, 
 uploaded without a gap. It has *base backups*, and numbered *segments* with the log
 entries after them. Listing goes by the objects' names, and verifying restores them.
 
-The leader may expire objects meanwhile. So before a missing object is reported, its
-base is checked: if that has gone too, nothing is wrong.
+Listing divides a span into *ranges*. An intact span is one range. If a segment is lost,
+no replay gets past it, so the range ends there, and the next base starts another:
+
+    bases       A           B           C
+    segments    1  2  3  4  5  6  -  8  9  10
+    ranges      [--------------]        [---]
+
+The leader may expire objects meanwhile, and deletes a base's header first. So before a
+missing object is reported, its base is checked: if that has gone too, nothing is wrong.
 """
 
 from __future__ import annotations
@@ -45,8 +52,19 @@ class VerifyResult(NamedTuple):
     """The result of restoring one base, and replaying the entries up to the next one."""
 
     reached: Moment | None
+    """None if the base is unusable, or the result only reports a problem."""
     hashes: StateHashes | None
+    """Those of the state at ``reached``; None if there is a problem."""
     problem: str = ""
+
+
+class _Stretch(NamedTuple):
+    """The segments that can be replayed on a base: up to a lost one, or else all."""
+
+    end: Moment | None
+    """The moment after the last of them; None if there is no intact one."""
+    next_number: int
+    """The number of the lost segment, or else the one after the span's last."""
 
 
 def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range]:
@@ -54,34 +72,62 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
     stored = list_segment_files(archive, span.name)
     ranges: list[Range] = []
     family = span.last.origin.family if span.last else ""
-    missing = -1  # The number of the first segment that the current range lacks.
-    for base in span.bases:
-        if base.id and not is_complete(archive, span.name, base):
-            if not has_expired(archive, span.name, base):
-                parts = f"{span.name}/parts/{base.id}"
-                problems.append(f"{archive.url}/{parts} has missing objects")
-            continue
-        start = Moment(base.position, base.time_us)
-        # A base beyond the end of the current range starts a new one.
-        if base.first_segment > missing:
-            needed = cover(stored, base.first_segment, span.last_number)
-            files = list(takewhile(stored.__contains__, needed))
-            missing = files[-1].last + 1 if files else base.first_segment
-            if missing <= span.last_number:
-                if has_expired(archive, span.name, base):
-                    missing = -1
-                    continue
-                name = f"{span.name}/{single(missing).path}"
-                problems.append(str(archive.damaged(name, "is missing")))
-            end = _last_moment(archive, span, files, problems) or start
-            ranges.append(Range(span.timeline, start, end, 0, family))
-        # A base can be ahead of the segments.
-        last = max(ranges[-1].last, start, key=lambda moment: moment.position.index)
-        bases = ranges[-1].bases + bool(base.id)
-        ranges[-1] = ranges[-1]._replace(last=last, bases=bases)
+    stretch: _Stretch | None = None  # That of ``ranges[-1]``, while bases can join it.
+    for base in _complete_bases(archive, span, problems):
+        # In the module's example, B is within A's stretch, and C is beyond it.
+        if stretch is None or base.first_segment > stretch.next_number:
+            stretch = _find_stretch(archive, span, base, stored, problems)
+            if stretch is None:
+                continue
+            start = Moment(base.position, base.time_us)
+            ranges.append(Range(span.timeline, start, stretch.end or start, 0, family))
+        ranges[-1] = _with_base(ranges[-1], base)
     if not span.has_base:
         problems.append(f"{archive.url}/{span.name} has no complete base backup")
     return ranges
+
+
+def _complete_bases(
+    archive: Archive, span: Span, problems: list[str]
+) -> Iterator[BaseHeader]:
+    """Yield the bases that have all their parts. A stand-in base needs none."""
+    for base in span.bases:
+        if base.is_stand_in or is_complete(archive, span.name, base):
+            yield base
+        elif not has_expired(archive, span.name, base):
+            parts = f"{span.name}/parts/{base.id}"
+            problems.append(f"{archive.url}/{parts} has missing objects")
+
+
+def _find_stretch(
+    archive: Archive,
+    span: Span,
+    base: BaseHeader,
+    stored: set[SegmentFile],
+    problems: list[str],
+) -> _Stretch | None:
+    """Follow the segments after a base. Returns None if the base has just expired."""
+    # ``cover`` names a file for every segment, even for one that is not stored.
+    needed = cover(stored, base.first_segment, span.last_number)
+    files = list(takewhile(lambda file: file in stored, needed))
+    next_number = files[-1].last + 1 if files else base.first_segment
+    is_segment_missing = next_number <= span.last_number
+    if is_segment_missing:
+        if has_expired(archive, span.name, base):
+            return None
+        # Report the name under which the segment was uploaded.
+        name = f"{span.name}/{single(next_number).path}"
+        problems.append(str(archive.damaged(name, "is missing")))
+    return _Stretch(_last_moment(archive, span, files, problems), next_number)
+
+
+def _with_base(current: Range, base: BaseHeader) -> Range:
+    """Count a base in a range, and extend the range to it if necessary."""
+    # A base can be later than the last segment, if the entries just before it have not
+    # been uploaded. Its own moment can be restored all the same.
+    if base.position.index > current.last.position.index:
+        current = current._replace(last=Moment(base.position, base.time_us))
+    return current if base.is_stand_in else current._replace(bases=current.bases + 1)
 
 
 def _last_moment(
@@ -89,10 +135,11 @@ def _last_moment(
 ) -> Moment | None:
     """Return the end of the last of these files that is intact."""
     for file in reversed(files):
-        header = span.last
+        is_tail = file.last >= span.last_number
+        if is_tail and span.is_end_intact and span.last:  # It has been read already.
+            return Moment(span.last.end, span.last.time_us)
         try:
-            if not (header and span.is_end_intact and file.last >= span.last_number):
-                header = archive.header(f"{span.name}/{file.path}", SegmentHeader)
+            header = archive.header(f"{span.name}/{file.path}", SegmentHeader)
             return Moment(header.end, header.time_us)
         except DamagedObjectError as exc:
             problems.append(str(exc))
@@ -104,8 +151,9 @@ def verify_span(
 ) -> Iterator[VerifyResult]:
     """Restore each base, and replay it up to the next one.
 
-    Both states must have the hashes that the member computed from its own data.
-    A base that expires meanwhile gets no result.
+    Each base has the hashes that the member computed from its own data. The loaded
+    state must match this base's, and the replayed state the next one's. A base that
+    expires meanwhile gets no result.
 
     Raises:
         ConfigError, StorageError: the key is wrong, or the bucket cannot be read.
@@ -118,19 +166,20 @@ def verify_span(
             result = _verify_replay(span, reader, replayer, following)
         except CorruptionError as exc:
             result = VerifyResult(None, None, str(exc))
-        if not (result.problem and has_expired(archive, span.name, base)):
-            yield result
-            yield from (
-                VerifyResult(None, None, problem) for problem in reader.problems
-            )
+        if result.problem and has_expired(archive, span.name, base):
+            continue
+        yield result
+        for problem in reader.problems:  # Damage that the replay could work around.
+            yield VerifyResult(None, None, problem)
 
 
 def _verify_replay(
     span: Span, reader: SpanReader, replayer: Replayer, following: BaseHeader | None
 ) -> VerifyResult:
+    """Replay up to the base ``following``, or without one, to the end of the span."""
     end = following.position.index if following else None
     try:
-        reader.replay(replayer, lambda at, _: at.index == end)
+        reader.replay(replayer, stop=lambda position, _: position.index == end)
         hashes = replayer.hashes()
         if following and reader.moment.position.index == end:
             _compare(span, hashes, following)
@@ -140,11 +189,8 @@ def _verify_replay(
 
 
 def _compare(span: Span, hashes: StateHashes, base: BaseHeader) -> None:
-    """Raise CorruptionError unless a state matches a base's hashes.
-
-    A base without an ID only stands in for the span's first state, and has none.
-    """
-    if base.id and hashes != base.hashes:
+    """Raise CorruptionError unless a state matches a base's hashes, if it has any."""
+    if not base.is_stand_in and hashes != base.hashes:
         raise CorruptionError(
             f"restoring {span.name} gives {hashes}, but the store had {base.hashes}"
         )

@@ -6,14 +6,17 @@ the last segment is part of its own history. Normally it compares the entries
 answers instead, much as ``archive_status`` does in PostgreSQL.
 
 A copy of the data directory has the record too, but only for the segments from before
-the copy, which are its history as well. If the file is lost, the member at worst starts
-a new timeline. So it is not synced, and errors are ignored.
+the copy, which are its history as well.
+
+If an update is lost, the member fails to recognize a segment of its own, and at worst
+starts a new timeline. So the file is not synced, and errors are ignored.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +29,13 @@ ATTEMPTS_MAX = 64
 FORMER_SPANS_MAX = 8
 
 
+class _FormerSpan(NamedTuple):
+    """The last values of ``_Record.span`` and ``_Record.index`` for an earlier span."""
+
+    span: str
+    last_index: int
+
+
 class _Record(msgspec.Struct, frozen=True):
     """The file's JSON."""
 
@@ -34,18 +44,26 @@ class _Record(msgspec.Struct, frozen=True):
     index: int = 0
     """Up to this entry, ``span`` is this member's history."""
     attempts: tuple[str, ...] = ()
-    """Fingerprints of later uploads, which may have succeeded without a response."""
-    former: tuple[tuple[str, int], ...] = ()
-    """Earlier values of ``span`` and ``index``, in case an unmounted archive returns."""
+    """Fingerprints of the segments that the member has tried to upload since. One may
+    be in the archive although its request failed, if only the response was lost.
+    """
+    former: tuple[_FormerSpan, ...] = ()
+    """The spans that it wrote to before ``span``, oldest first.
+
+    If the archive's volume is not mounted, the member finds an empty directory, and
+    starts a new timeline there. Once the volume is mounted, it must still recognize the
+    span that it wrote to before.
+    """
     restored_from: Origin | None = None
-    """A restored store's origin. Only older files have it; a restore puts the origin
-    into the store's data instead, as ``Restore.note``.
+    """The origin for a restored store's first timeline. Only a restore by an older
+    release puts it here; today's puts it into the store's data, as ``Restore.note``.
     """
     was_outvoted: bool = False
+    """See ``UploadRecord.was_outvoted``."""
 
 
 class UploadRecord:
-    """Use it from one thread at a time."""
+    """Use it from one thread at a time. Without a directory, it is only in memory."""
 
     def __init__(self, directory: Path | None) -> None:
         self._path = directory and directory / FILE
@@ -74,13 +92,17 @@ class UploadRecord:
     def was_outvoted(self) -> bool:
         """True if the data has differed from the majority's since the last upload.
 
-        A replay of the span might then not give the member's data, so it starts another.
+        The member has applied the same entries as the others, with another result. A
+        restore from the current span would give the majority's data. If the operator
+        keeps this member's instead, with ``--force-new-cluster``, the archive needs a
+        new span, whose base backup has that data.
         """
         return self._record.was_outvoted
 
     def covers(self, span: str, index: int) -> bool:
         """Return whether a span is known to be this member's history up to an entry."""
-        return index <= self._spans().get(span, -1)
+        confirmed = self._confirmed_indexes()
+        return span in confirmed and index <= confirmed[span]
 
     def has(self, span: str, header: SegmentHeader) -> bool:
         """Return whether a segment is known to be part of this member's history."""
@@ -92,23 +114,35 @@ class UploadRecord:
 
     def add_attempt(self, span: str, header: SegmentHeader) -> None:
         """Record a segment before it is uploaded."""
-        attempts = self._record.attempts
-        # In a long outage, the first attempts are the likeliest to have arrived.
-        attempts = (*attempts[: ATTEMPTS_MAX - 1], _fingerprint(span, header))
-        self._save(replace(self._record, attempts=attempts))
+        # If the list is full, replace its last item. The upload whose response was lost
+        # is probably the one with which the outage began, so the oldest must stay.
+        kept = self._record.attempts[: ATTEMPTS_MAX - 1]
+        self._save(replace(self._record, attempts=(*kept, _fingerprint(span, header))))
 
     def confirm(self, span: str, header: SegmentHeader) -> None:
         """Record a segment that is in the archive, and part of this member's history."""
-        # This also clears the attempts and ``was_outvoted``, which are settled now.
-        former = [each for each in self._spans().items() if each[0] != span]
-        self._save(
-            _Record(span, header.end.index, former=tuple(former[-FORMER_SPANS_MAX:]))
+        former = [
+            _FormerSpan(name, index)
+            for name, index in self._confirmed_indexes().items()
+            if name != span
+        ]
+        record = _Record(
+            span=span,
+            index=header.end.index,
+            former=tuple(former[-FORMER_SPANS_MAX:]),
+            # The span's end is known now, so the attempts no longer matter.
+            attempts=(),
+            # The store has a timeline now, and each of its segments has the origin.
+            restored_from=None,
+            # While this is set, no span is continued, so ``span`` is a new one.
+            was_outvoted=False,
         )
+        self._save(record)
 
-    def _spans(self) -> dict[str, int]:
+    def _confirmed_indexes(self) -> dict[str, int]:
         """Return the last confirmed index of each span, oldest span first."""
         record = self._record
-        spans = dict(record.former)
+        spans = {former.span: former.last_index for former in record.former}
         if record.span:
             spans[record.span] = record.index
         return spans
