@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from enum import Enum, auto
 
 from revstore.errors import ConfigError
-from revstore.interfaces.listener import Feed
+from revstore.interfaces.listener import Feed, LogPosition
 from revstore_archive import catalog
 from revstore_archive.backlog import Backlog
 from revstore_archive.catalog import Tail
@@ -69,8 +69,9 @@ class LogMatcher:
     def has_diverged(self, tail: Tail) -> bool:
         """Return whether a span's segments have entries that the member lacks.
 
-        Unlike ``relation``, this ignores the bases. A leader may add one at any time,
-        and a follower would then seem to be behind.
+        Unlike ``relation``, this ignores the bases. A follower calls it with a tail
+        that it read earlier. The leader may since have uploaded a base that the
+        follower has not reached yet, which would look like divergence.
         """
         backlog = self._backlog
         if self._is_ahead(tail):
@@ -87,23 +88,27 @@ class LogMatcher:
         body = self._body(tail)
         start_index = backlog.start_index
         if not backlog.continues(tail.header, body or NO_ENTRIES):
+            # Read ``start_index`` again: the backlog may just have dropped the entries.
             if end.index > backlog.start_index:
                 return Relation.DIVERGED  # We have these entries, and they differ.
             if not self._uploads.has(tail.span, tail.header):
                 return Relation.UNKNOWN
-        # A base can be ahead of the segments, and may then have a copy's entries.
-        bases = catalog.read_bases(self._archive, tail.span, [])
-        for position in (base.position for base in bases):
-            if position.index <= end.index or backlog.has(position):
-                continue
-            if not self._uploads.covers(tail.span, position.index):
-                is_in_backlog = position.index > start_index
+        # The segments are ours. But a copy of the store may have uploaded a base with
+        # writes of its own, and no segment for them. That base must not be restored
+        # with our entries on top.
+        bases = catalog.read_bases(self._archive, tail.span, problems=[])
+        for base in bases:
+            if not self._is_own_position(base.position, tail):
+                is_in_backlog = base.position.index > start_index
                 return Relation.DIVERGED if is_in_backlog else Relation.UNKNOWN
-        # The span is ours. A base that starts beyond the tail shows that segments are
-        # lost.
-        if not tail.is_intact or any(b.first_segment > tail.number + 1 for b in bases):
+        # The span is ours. If a base's replay starts at segment 9, then 8 was written.
+        # So if the tail is 7, a segment is lost.
+        has_lost_segments = any(base.first_segment > tail.number + 1 for base in bases)
+        if has_lost_segments or not tail.is_intact:
             return Relation.DAMAGED
-        if body is None or tail.header.is_sealed or end.index < start_index:
+        has_other_key = body is None
+        has_dropped_entries = end.index < start_index
+        if has_other_key or has_dropped_entries or tail.header.is_sealed:
             return Relation.GAP
         # The member's data has differed from the majority's, despite equal entries. If
         # the operator keeps that data, a replay of this span would not reproduce it, so
@@ -112,7 +117,16 @@ class LogMatcher:
             return Relation.GAP
         return Relation.CONTIGUOUS
 
+    def _is_own_position(self, position: LogPosition, own_tail: Tail) -> bool:
+        """Return whether a position in a tail's span is known to be in our history."""
+        return (
+            position.index <= own_tail.header.end.index
+            or self._backlog.has(position)
+            or self._uploads.covers(own_tail.span, position.index)
+        )
+
     def _is_ahead(self, tail: Tail) -> bool:
+        """Return whether a tail ends beyond the member's last applied entry."""
         end, own = tail.header.end, self._backlog.end
         return (
             end.index > own.index or end.term > own.term or end.revision > own.revision

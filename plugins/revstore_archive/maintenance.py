@@ -29,7 +29,7 @@ from revstore_archive.options import Options
 from revstore_archive.retention import Retention, delete_unfinished
 from revstore_archive.segment_files import single
 from revstore_archive.times import now_us
-from revstore_archive.writer_state import WriterState
+from revstore_archive.writer_state import NO_HEAD, WriterState
 
 LOG = get_logger(__name__)
 
@@ -54,9 +54,15 @@ class Maintenance:
         self._writer_state: WriterState | None = None
         """The state for which ``_chain`` was made."""
         self._chain: Chain | None = None
+        self._merger: Merger
+        """Made together with ``_chain``."""
         self._check_at = self._warned_at = -inf
-        self._merged_to = -1
-        """The span's head (a segment number) when nothing below it was left to merge."""
+        self._merged_to = NO_HEAD
+        """The head at which the last merge failed or found no work, or ``NO_HEAD``.
+
+        Only segments below the head are merged, so the next attempt waits until it
+        moves.
+        """
         self._is_new_chain = False
         """True until the chain has been searched for interrupted merges."""
         self._swept: tuple[WriterState, int] | None = None
@@ -109,7 +115,7 @@ class Maintenance:
             self._writer_state = state
             self._is_new_chain = True
             self._check_at = -inf
-            self._merged_to = -1
+            self._merged_to = NO_HEAD
         # The merger needs the sizes of the segments that were uploaded meanwhile.
         while state.sizes:
             number, size = state.sizes.popleft()
@@ -123,7 +129,8 @@ class Maintenance:
                 chain.check(state.tail.number)
                 break
             except (ConfigError, DamagedObjectError) as exc:
-                # A segment is also missing if another leader has merged it.
+                # Another leader may have merged the segment, and deleted it. If there
+                # are merged files that we did not know, check again with those.
                 if not chain.reload():
                     self._on_damage(state, chain, exc)
                     return False
@@ -165,7 +172,7 @@ class Maintenance:
             if not chain.reload():
                 self._on_damage(state, chain, exc)
             return False
-        self._merged_to = -1
+        self._merged_to = NO_HEAD  # There may be more to merge below the same head.
         self._clean_up(self._merger.delete_replaced)
         return True
 

@@ -17,7 +17,6 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import groupby
 
 import msgspec
 from msgspec.structs import replace
@@ -60,9 +59,12 @@ class Merger:
             return
         singles = list_singles(chain.archive, chain.span, min(chain.merged).first)
         stored = [*singles, *chain.merged]
-        for file in chain.files(max(file.last for file in chain.merged)):
-            if file in chain.merged and (found := list(filter(file.contains, stored))):
-                self._replaced[file] = found
+        last_merged = max(file.last for file in chain.merged)
+        for file in chain.files(last_merged):
+            if file not in chain.merged:
+                continue
+            if sources := [other for other in stored if file.contains(other)]:
+                self._replaced[file] = sources
 
     def merge(self, head: int) -> bool:
         """Try one merge below segment number ``head``; return False if none is due."""
@@ -72,15 +74,19 @@ class Merger:
         segments: list[Segment] = []
         total = 0
         reads = prefetch(
-            lambda p: read_segment_file(chain.archive, chain.span, p), group
+            lambda file: read_segment_file(chain.archive, chain.span, file), group
         )
-        for file, segment in zip(group, reads, strict=True):
-            segments.append(segment)
-            requests = segment[1].requests
-            size = sum(map(len, requests)) + ENTRY_BYTES * len(requests)
-            chain.sizes[file.path] = size = max(size, chain.sizes.get(file.path, 0))
-            if (total := total + size) > MERGED_BYTES:
-                return True  # The next attempt plans with the true sizes.
+        for file, (header, body) in zip(group, reads, strict=True):
+            segments.append((header, body))
+            # The group was planned with ``chain.sizes``, which can be too low for a
+            # file that another process wrote. If the group turns out to be too large,
+            # stop (invariant 3). The next attempt plans with the corrected sizes.
+            size = sum(map(len, body.requests)) + ENTRY_BYTES * len(body.requests)
+            size = max(size, chain.sizes.get(file.path, 0))
+            chain.sizes[file.path] = size
+            total += size
+            if total > MERGED_BYTES:
+                return True
         merged = SegmentFile(group[0].first, group[-1].last)
         header, body = self._join(segments)
         name, data = f"{chain.span}/{merged.path}", msgspec.msgpack.encode(body)
@@ -93,7 +99,7 @@ class Merger:
     def _groups(self, files: list[SegmentFile]) -> Iterator[list[SegmentFile]]:
         """Yield the runs of files that are worth a merge, first level first."""
         # The first level merges single segments.
-        for run in self._full_runs(files, each_max=1):
+        for run in self._full_runs(files, file_segments_max=1):
             if len(run) > 1 and _segment_count(run) >= FAN_IN // 2:
                 yield run
         # The second merges the results, with any singles that are left between them.
@@ -101,26 +107,29 @@ class Merger:
         merged_end = max(
             (n + 1 for n, file in enumerate(files) if file.segments > 1), default=0
         )
-        for run in self._full_runs(files[:merged_end], each_max=FAN_IN):
+        for run in self._full_runs(files[:merged_end], file_segments_max=FAN_IN):
             if len(run) > 1 and _segment_count(run) > FAN_IN:
                 yield run
 
     def _full_runs(
-        self, files: list[SegmentFile], each_max: int
+        self, files: list[SegmentFile], file_segments_max: int
     ) -> Iterator[list[SegmentFile]]:
-        """Yield the runs of files with at most ``each_max`` segments that cannot grow.
+        """Split the files into runs of neighbors, and yield those that cannot grow.
 
-        The last, open run is left out: merging it now would mean merging it again
+        A run ends at ``FAN_IN`` files, at ``MERGED_BYTES``, or before a file of a
+        higher level, which has more than ``file_segments_max`` segments and joins no
+        run. The last, open run is left out: merging it now would mean merging it again
         later.
         """
         run: list[SegmentFile] = []
         total = 0
         for file in files:
             size = self._chain.sizes.get(file.path, 0)
-            if file.segments > each_max or total + size > MERGED_BYTES:
+            is_higher_level = file.segments > file_segments_max
+            if is_higher_level or total + size > MERGED_BYTES:
                 yield run
                 run, total = [], 0
-            if file.segments <= each_max:
+            if not is_higher_level:
                 run.append(file)
                 total += size
             if len(run) == FAN_IN:
@@ -130,12 +139,14 @@ class Merger:
     def _join(self, segments: list[Segment]) -> tuple[SegmentHeader, SegmentBody]:
         """Concatenate segments, without repeats: two leaders' merges may overlap."""
         joined = SegmentBody([], [], [], [])
-        first_index = segments[0][0].first_index
+        headers = [header for header, _ in segments]
+        first_index = headers[0].first_index
         for header, body in segments:
             done = len(joined.terms)
-            skip = first_index + done - header.first_index
+            next_index = first_index + done
+            skip = next_index - header.first_index  # The entries that we have already.
             if skip < 0:
-                problem = f"has no entry {first_index + done}"
+                problem = f"has no entry {next_index}"
                 raise self._chain.archive.damaged(self._chain.span, problem)
             joined.terms.extend(body.terms[skip:])
             joined.times_us.extend(body.times_us[skip:])
@@ -143,9 +154,9 @@ class Merger:
             joined.requests.extend(without_tokens(body.requests[skip:]))
             joined.late.extend(done + n - skip for n in body.late if n >= skip)
         last = replace(
-            segments[-1][0],
+            headers[-1],
             first_index=first_index,
-            has_etcd_rules=any(header.has_etcd_rules for header, _ in segments),
+            has_etcd_rules=any(header.has_etcd_rules for header in headers),
         )
         return last, joined
 
@@ -158,9 +169,11 @@ class Merger:
             except (ConfigError, DamagedObjectError):
                 # Keep the sources. The next check of the chain reports the damage.
                 replaced = []
-            paths = sorted(each.path.partition("/") for each in replaced)
-            for folder, own in groupby(paths, lambda path: path[0]):
-                names = [path[2] for path in own]
+            names_by_folder: dict[str, list[str]] = {}
+            for path in sorted(source.path for source in replaced):
+                folder, _, name = path.partition("/")
+                names_by_folder.setdefault(folder, []).append(name)
+            for folder, names in names_by_folder.items():
                 chain.archive.bucket.delete(f"{chain.span}/{folder}", names)
             del self._replaced[file]
 

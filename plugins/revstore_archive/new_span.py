@@ -48,8 +48,11 @@ class SpanStarter:
         self._stopwatch = stopwatch
         self._write = write
         self._startup: PendingBase | None = open_base(feed)
-        """The state before this process took any write. A span that starts from it also
-        covers the writes that arrive while the leader is still reading the bucket.
+        """The *startup backup*: the state before this process took any write.
+
+        Clients can write while the leader is still reading the bucket. A base that was
+        opened after that could not restore the moments before those writes; this one
+        can.
         """
 
     def close_startup_backup(self) -> None:
@@ -107,11 +110,16 @@ class SpanStarter:
         elapsed_us = self._stopwatch.elapsed_us()
         steps: tuple[ClockStep, ...] = ()
         if previous is not None:
+            # Carry on the timeline's list of clock steps, with any during the gap.
             _, steps = order_times(previous, end.index, [backup.time_us], elapsed_us)
         else:
-            if backup is self._startup and self._feed.is_new:
+            is_first_state = backup is self._startup and self._feed.is_new
+            if is_first_state:
                 origin = _origin_of_new_store(origin, end.revision)
             origin = replace(origin, first_revision=end.revision)
+        # Unless a restore has said otherwise, the timeline's own writes begin here.
+        if not origin.revision:
+            origin = replace(origin, revision=end.revision)
         header = SegmentHeader(
             first_index=end.index + 1,
             end=end,
@@ -119,7 +127,7 @@ class SpanStarter:
             logged_bytes=0,
             store_ids=self._feed.store_ids(),
             last_request=self._backlog.last_request(end.index),
-            origin=replace(origin, revision=origin.revision or end.revision),
+            origin=origin,
             elapsed_us=elapsed_us,
             clock_steps=steps,
             has_peers=self._feed.has_peers(),
@@ -141,14 +149,15 @@ class SpanStarter:
 def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     """Record that a timeline starts just as its store was created or restored.
 
-    A restore can then rebuild that state from the parent, the state that the store was
-    restored to, even before the first base backup is complete.
+    ``revision`` is the store's first. The marks that this sets on the parent allow a
+    stand-in base: a reader may rebuild the parent, and replay this timeline on it.
     """
     parent = origin.parent
     if parent and parent.revision == revision:
         return replace(origin, parent=replace(parent, is_start=True))
-    # The restore has raised the revision. A reader can repeat that only for the kind of
-    # restore that ``drops_nospace`` marks.
+    # The store starts above its parent, so the restore has raised the revision, and a
+    # reader must do the same. It repeats a restore's changes only if ``drops_nospace``
+    # is set (``reader.py``), which older restores did not do.
     if parent and parent.drops_nospace:
         parent = replace(parent, bumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

@@ -50,6 +50,7 @@ DIGEST_BYTES = 32
 GZIP = 31
 """zlib's ``wbits`` for the gzip container."""
 SAMPLE_BYTES = 16 << 10
+"""The size of a sample for ``_compress``, and the limit for a small object."""
 COMPRESSIBLE_RATIO = 0.8
 
 Header = TypeVar("Header")
@@ -138,7 +139,11 @@ class Archive:
         return DamagedObjectError(f"{self.url}/{name} {problem}")
 
     def _get(self, name: str) -> bytes | None:
-        """Download an object, or return None if it does not exist."""
+        """Download an object, or return None if it does not exist.
+
+        If the bucket refuses, the cause may be this object, or everything, as with
+        expired credentials. Reading another object tells the two apart.
+        """
         try:
             data = self.bucket.get(name)
         except StorageError as exc:
@@ -163,30 +168,40 @@ class Archive:
         try:
             return self.bucket.get(name)
         except StorageError as exc:
-            if isinstance(exc, TransientError) or self._readable_name == name:
+            has_other_thread_read_it = self._readable_name == name
+            if isinstance(exc, TransientError) or has_other_thread_read_it:
                 raise
             raise self.damaged(name, f"is not readable: {exc}") from None
 
+    def _get_intact(self, name: str) -> bytes:
+        """Download an object that must exist, and verify its checksum."""
+        if (data := self._get(name)) is None:
+            raise MissingObjectError(f"{self.url}/{name} is missing")
+        if not _is_intact(name, data):
+            raise self.damaged(name, "is truncated or altered: its checksum is wrong")
+        return data
+
     def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
-        """Verify an object, and return its header and its body as stored."""
+        """Verify an object, and return its header and its body as stored.
+
+        Callers that ignore the header pass ``PartHeader``, which fits any object.
+        """
         downloads = self.downloads
         data = downloads.get(name) if downloads else None
-        if data is not None and _is_intact(name, data):
-            downloads = None  # It has the object already.
-        elif (data := self._get(name)) is None:
-            raise MissingObjectError(f"{self.url}/{name} is missing")
-        elif not _is_intact(name, data):
-            raise self.damaged(name, "is truncated or altered: its checksum is wrong")
+        is_cached = data is not None and _is_intact(name, data)
+        if data is None or not is_cached:
+            data = self._get_intact(name)
         stream = BytesIO(data)
         first_line = stream.readline()[:-1]
-        if first_line not in [b"revstore-archive %d" % (n + 1) for n in range(FORMAT)]:
+        readable = [b"revstore-archive %d" % n for n in range(1, FORMAT + 1)]
+        if first_line not in readable:
             raise FormatError(
                 f"{self.url}/{name} is in the format {first_line[:40]!r}, but this "
                 f"release reads formats up to {FORMAT}; upgrade revstore"
             )
         header = stream.readline()
         body = data[stream.tell() : -DIGEST_BYTES]
-        if downloads and body:
+        if downloads and body and not is_cached:
             downloads.put(name, data)
         try:
             return msgspec.json.decode(header, type=kind), body

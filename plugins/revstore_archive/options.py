@@ -71,7 +71,7 @@ def parse_options(values: Values) -> Options:
     interval_s = _parse(values, "archive-interval", _interval, 1.0)
     check_interval_s = max(CHECK_INTERVAL_S, UPLOADS_PER_CHECK * interval_s)
     if retention_s:
-        # Old backups are only deleted after a check, so a short retention needs more.
+        # Old backups are deleted only after a check, so check often enough for that.
         check_interval_s = min(check_interval_s, retention_s / 4)
     return Options(
         open_archive(values["archive"], values),
@@ -145,7 +145,8 @@ def _open_bucket(url: SplitUrl, text: str) -> Bucket:
             )
         return DirectoryBucket(absolute_path(path))
     if url.scheme not in ("s3", "gs", "az") or not url.location.partition("/")[0]:
-        hint = "; for another S3 server, add ?endpoint=URL" * ("http" in url.scheme)
+        is_http = "http" in url.scheme
+        hint = "; for another S3 server, add ?endpoint=URL" if is_http else ""
         raise ConfigError(f"archive: cannot use {url.public}; write {URL_FORMS}{hint}")
     # An Azure URL may name its account, as in az://CONTAINER@ACCOUNT.HOST/PATH.
     account = r"(@[\w-]+\.[\w.-]+)?" if url.scheme == "az" else ""

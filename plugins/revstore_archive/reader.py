@@ -4,9 +4,10 @@ A *span* is a stretch of a store's archived history without gaps. It has *base b
 each stored in *parts*, and numbered *segments* with entries. ``history.py`` chooses the
 span and the base. The ``Replayer`` is the temporary store that receives the data.
 
-A base with an empty ID is a stand-in for a span whose first base is not complete yet.
-The span then starts from its *parent*: an empty store, or the archived state that its
-store was restored to, which is rebuilt from that other span.
+A new timeline whose first base is not complete yet has a *stand-in base*, without data.
+Loading that rebuilds the timeline's *parent* instead. The parent is an empty store, or
+the moment that the store was restored to, which a second reader replays from the
+original's span.
 """
 
 from __future__ import annotations
@@ -45,8 +46,10 @@ class SpanReader:
         self.is_at_end = False
         """True if ``replay`` has run out of entries before ``stop`` ended it."""
         self.uncertain_between: tuple[int, int] | None = None
-        """Set if ``replay`` has stopped before an entry whose time is only an upper
-        bound (``SegmentBody.late``): the earliest and latest time of its commit.
+        """The earliest and latest time at which the next entry can have been committed.
+
+        It is set if ``replay`` has stopped before an entry whose recorded time is only
+        an upper bound (``SegmentBody.late``). That entry may belong in the restore.
         """
         self.problems: list[str] = []
         """Damaged objects whose entries could be read from other objects."""
@@ -75,15 +78,8 @@ class SpanReader:
 
     def load(self, replayer: Replayer, scratch: Path, progress: Progress) -> None:
         """Put the base's state into ``replayer``. ``scratch`` is for its file."""
-        if not self._base.id:
-            replayer.clear()
-            if found := self._parent():
-                reader, parent = found
-                reader.load(replayer, scratch, lambda size: None)
-                reader.replay(replayer, lambda at, _: at.index == parent.index)
-                # The restore changed that state before the span began, so do the same.
-                if parent.drops_nospace:
-                    replayer.repeat_restore(parent.bumped_to or parent.revision)
+        if self._base.is_stand_in:
+            self._load_parent(replayer, scratch)
             return
         file = scratch / "base.db"
         try:
@@ -98,8 +94,25 @@ class SpanReader:
         finally:
             file.unlink(missing_ok=True)
 
+    def _load_parent(self, replayer: Replayer, scratch: Path) -> None:
+        """Repeat the restore with which this span's store began, if there was one."""
+        replayer.clear()
+        if (found := self._parent()) is None:
+            return
+        reader, parent = found
+        reader.load(replayer, scratch, lambda size: None)
+        reader.replay(replayer, stop=lambda position, _: position.index == parent.index)
+        # That restore also dropped NOSPACE alarms, and may have raised the revision.
+        # This span's entries were applied to the result. Older restores did not set the
+        # flag.
+        if parent.drops_nospace:
+            replayer.repeat_restore(parent.bumped_to or parent.revision)
+
     def _parent(self) -> tuple[SpanReader, Parent] | None:
-        """Return a reader for the parent, and the parent; None if that is empty."""
+        """Return a reader that can reach the parent, and the parent itself.
+
+        Returns None if the parent is an empty store.
+        """
         archive, name = self._archive, self._span.name
         first_segment = archive.header(f"{name}/{single(0).path}", SegmentHeader)
         parent = first_segment.origin.parent
@@ -109,6 +122,7 @@ class SpanReader:
             bases = [base for base in span.bases if base.position.index <= parent.index]
             if span.name != parent.span or not bases:
                 continue
+            # Either the segments lead to the parent, or the base is exactly there.
             end = span.last.end.index if span.last else 0
             if max(end, bases[-1].position.index) >= parent.index:
                 return SpanReader(archive, span, bases[-1]), parent
@@ -156,7 +170,7 @@ class SpanReader:
         moment = None
         try:
             deque(self.parts(), maxlen=0)  # Reading them verifies them.
-            if not self._base.id and (found := self._parent()):
+            if self._base.is_stand_in and (found := self._parent()):
                 reader, parent = found
                 reached = reader.last_intact()
                 if reached is None or reached.position.index < parent.index:

@@ -53,10 +53,16 @@ class Retention:
         """Delete what has expired. The base ``newest`` must have passed its check."""
         options, stopwatch = self._options, self._stopwatch
         kept_us = int(options.retention_s * 1e6)
-        elapsed_us = stopwatch.elapsed_us() - stopwatch.margin_us
-        cutoffs = now_us() - kept_us, elapsed_us - kept_us
-        has_expired = any(_is_old(base, *cutoffs) for base in self._young)
-        if not kept_us or (newest is self._applied_to and not has_expired):
+        if not kept_us:
+            return  # Everything is kept.
+        # The cutoff by each of the two clocks (invariant 2).
+        elapsed_cutoff_us = stopwatch.elapsed_us() - stopwatch.margin_us - kept_us
+        cutoff_us = now_us() - kept_us
+        has_new_base = newest is not self._applied_to
+        has_aged_base = any(
+            _is_old(base, cutoff_us, elapsed_cutoff_us) for base in self._young
+        )
+        if not (has_new_base or has_aged_base):
             return
         if native.monotonic() < self._retry_at:
             return
@@ -64,7 +70,8 @@ class Retention:
         self._retry_at = (
             native.monotonic() + CHECKS_PER_RETRY * options.check_interval_s
         )
-        self._young = expire(options.archive, span.partition("/")[0], *cutoffs)
+        timeline = span.partition("/")[0]
+        self._young = expire(options.archive, timeline, cutoff_us, elapsed_cutoff_us)
         self._applied_to, self._retry_at = newest, -inf
 
 
@@ -77,13 +84,17 @@ def expire(
     """
     spans = catalog.read_timeline(archive, timeline)
     young: list[BaseHeader] = []
-    for count, span in reversed(list(enumerate(spans))):
-        for base in reversed(span.bases if span.has_base else []):
+    # Search from the newest base backwards, for the first complete one that is old.
+    for position, span in reversed(list(enumerate(spans))):
+        if not span.has_base:
+            continue
+        for base in reversed(span.bases):
             if not _is_old(base, cutoff_us, elapsed_cutoff_us):
                 young.append(base)
             elif catalog.is_complete(archive, span.name, base):
-                for older in spans[:count]:
-                    if all(m.time_us <= cutoff_us for m in older.moments()):
+                for older in spans[:position]:
+                    # If the clock has gone back, an older span can have later times.
+                    if all(moment.time_us <= cutoff_us for moment in older.moments()):
                         _delete_span(archive, older.name)
                 _delete_before(archive, span, base)
                 return young
@@ -97,12 +108,13 @@ def _is_old(base: BaseHeader, cutoff_us: int, elapsed_cutoff_us: float) -> bool:
 def delete_unfinished(
     archive: Archive,
     span: str,
-    uploading: Callable[[], str] = str,
+    uploading: Callable[[], str] = lambda: "",
     before: str | None = None,
 ) -> None:
     """Delete the parts of bases that have no header.
 
-    It spares the base whose ID ``uploading`` returns, and all IDs from ``before`` on.
+    Their upload was abandoned, or they have expired. It spares the base whose ID
+    ``uploading`` returns, and all IDs from ``before`` on.
     """
     # Look at the parts first, then at the running upload, and at the headers last. In
     # this order, an upload that finishes meanwhile is spared too.
@@ -121,14 +133,15 @@ def _delete_before(archive: Archive, span: Span, kept: BaseHeader) -> None:
     """Delete a span's bases before ``kept``, and the segments that only they need."""
     name = span.name
     older = [each for each in catalog.base_ids(archive, name) if each < kept.id]
+    # This function deletes headers, then segments, then parts. If neither headers nor
+    # parts are left before ``kept``, no segments are, so skip their long listing.
     if not older and catalog.started_bases(archive, name)[:1] == [kept.id]:
-        # Parts are deleted last, so the previous run has finished. That spares listing
-        # the segments, of which there are many.
         return
     archive.bucket.delete(f"{name}/bases", older)
-    # The segment before the base stays, because a writer resumes from the last one.
-    first = min(base.first_segment for base in span.bases if base.id >= kept.id) - 1
-    _delete_segments(archive, name, first)
+    first_needed = min(base.first_segment for base in span.bases if base.id >= kept.id)
+    # Keep one more. If nothing was written after the base, that one is the span's tail,
+    # which the next leader needs in order to continue.
+    _delete_segments(archive, name, before=first_needed - 1)
     delete_unfinished(archive, name, before=kept.id)
 
 
@@ -136,11 +149,12 @@ def _delete_span(archive: Archive, span: str) -> None:
     archive.bucket.delete(f"{span}/bases", catalog.base_ids(archive, span))
     delete_unfinished(archive, span)
     archive.bucket.delete(span, ["head"])
-    _delete_segments(archive, span, inf)
+    _delete_segments(archive, span, before=inf)
     archive.bucket.delete(span, ["marked"])
 
 
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
+    """Delete the segments below a number, and their marks (see ``objects.py``)."""
     marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
     archive.bucket.delete(f"{span}/marks", marks)
     paths = sorted(p.path for p in list_segment_files(archive, span) if p.last < before)

@@ -69,8 +69,10 @@ class RetryingBucket(Bucket):
         # A request to the cloud cannot be interrupted. The main thread must stay free
         # to handle Ctrl-C, so it has ``prefetch`` run the request on another thread.
         is_direct = not self.is_remote or current_thread() is not main_thread()
-        run = map if is_direct else prefetch
-        (result,) = run(lambda each: with_retries(each, self._on_wait), [call])
+        if is_direct:
+            result = with_retries(call, self._on_wait)
+        else:
+            (result,) = prefetch(lambda each: with_retries(each, self._on_wait), [call])
         self._has_responded = True
         if self._is_waiting:
             self._is_waiting = False
@@ -86,7 +88,11 @@ class RetryingBucket(Bucket):
         self._report(f"{error.cause}; trying again")
 
     def _list(self, call: Callable[[], list[str]]) -> list[str]:
-        """Confirm an empty listing: obstore reads any XML or HTML page as one."""
+        """List, and list again if the result is empty.
+
+        obstore takes any XML or HTML page, such as a proxy's error, for an empty
+        listing.
+        """
         return self._call(call) or self._call(call)
 
     def get(self, name: str) -> bytes | None:
@@ -116,11 +122,12 @@ class RetryingBucket(Bucket):
 
 def status_logger(log: Callable[[str], None] = LOG.warn) -> Callable[[str], None]:
     """Return a ``report`` for ``RetryingBucket`` that logs a lasting reason once."""
-    last = [""]
+    last_status = ""
 
     def report(status: str) -> None:
-        if status and status != last[0]:
+        nonlocal last_status
+        if status and status != last_status:
             log(f"a request to the archive has failed: {status}")
-        last[0] = status
+        last_status = status
 
     return report

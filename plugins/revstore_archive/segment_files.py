@@ -36,7 +36,11 @@ class SegmentFile(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The name within the span. ``last`` leads, so listings can skip old files."""
+        """The name within the span.
+
+        A merged file's name begins with ``last``. A listing that starts at a segment's
+        number then skips exactly the files that end before that segment.
+        """
         if self.first == self.last:
             return f"log/{numbered(self.first)}"
         return f"merged/{numbered(self.last)}-{numbered(self.first)}"
@@ -76,10 +80,12 @@ def list_segment_files(archive: Archive, span: str, first: int = 0) -> set[Segme
 def cover(known: Iterable[SegmentFile], first: int, last: int) -> Iterator[SegmentFile]:
     """Yield the fewest files that have the segments from ``first`` to ``last``.
 
-    A segment that is in no known file is assumed to be in its single file.
+    A segment that is in no known file is assumed to be in its single file, which may
+    not exist. If only the merged file 1-60 is known, 50 to 62 gives 1-60, 61 and 62.
     """
-    waiting = sorted(known, reverse=True)
+    waiting = sorted(known, reverse=True)  # The file that starts first is at the end.
     while first <= last:
+        # Of the files that have segment ``first``, take the one that reaches furthest.
         best = single(first)
         while waiting and waiting[-1].first <= first:
             if (file := waiting.pop()).last >= best.last:
@@ -104,13 +110,15 @@ def read_segments(
         ConfigError, DamagedObjectError, StorageError: a segment cannot be read.
     """
     errors: dict[SegmentFile, DamagedObjectError] = {}
+    # Each round plans the rest without the merged files that have failed, and reads
+    # until the next failure. ``first`` is the next segment to yield.
     while first <= last:
         merged = list_merged(archive, span, first)
         damaged = [errors[file] for file in sorted(merged & errors.keys())]
         plan = list(cover(merged - errors.keys(), first, last))
         if plan[0] in errors:
-            # No other file has the segment. A damaged merged file is the real cause, as
-            # its sources were deleted on purpose.
+            # The single file has failed, and no intact merged file has the segment. If
+            # a damaged one has it, report that: the single was deleted after the merge.
             raise damaged[0] if damaged else errors[plan[0]]
         problems += map(str, damaged)
         segments = prefetch(lambda file: read_segment_file(archive, span, file), plan)

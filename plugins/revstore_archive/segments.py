@@ -47,7 +47,7 @@ from revstore_archive.upload_policy import (
     next_action,
 )
 from revstore_archive.upload_record import UploadRecord
-from revstore_archive.writer_state import PendingBase, WriterState
+from revstore_archive.writer_state import NO_HEAD, PendingBase, WriterState
 
 LOG = get_logger(__name__)
 
@@ -107,10 +107,15 @@ class SegmentUploader:
         self._takeovers = 0
         """The attempts since the last successful one."""
         self._marked: Tail | None = None
-        """The last tail that got a mark, because the head could not be overwritten."""
+        """The last tail that got a *mark*, the substitute for a head in a bucket that
+        forbids overwriting; see ``_write_head``.
+        """
 
     def step(self, is_draining: bool) -> bool:
-        """Take one action; return whether another may be due at once."""
+        """Take one action; return whether another may be due at once.
+
+        ``is_draining`` is True once the member is shutting down.
+        """
         with self._lock:
             return self._advance(is_draining)
 
@@ -188,13 +193,17 @@ class SegmentUploader:
         tail, first_base = found
         self._starter.close_startup_backup()
         if first_base is None:
-            # An existing span goes on, so no other timeline needs entries kept for it.
+            # We have found our span, so the archive is mounted. The backlog need not
+            # keep uploaded entries for its return any longer.
             self._backlog.keep_after = None
         state = self.writer_state
-        # If the span is the same, only a response was lost. The state then stays, so
-        # that a base backup's upload, which is tied to it, need not start again.
+        # A conflict can turn out to be our own upload, whose response was lost. The
+        # span is then the same. Keep the state, because a new one would make a running
+        # upload of a base backup start again.
         if state is None or state.span != tail.span:
-            head = -1 if first_base else catalog.read_head(self._archive, tail.span, [])
+            head = NO_HEAD
+            if first_base is None:
+                head = catalog.read_head(self._archive, tail.span, problems=[])
             self._stop_writing()
             state = WriterState(tail, head, unchecked_since_us=self.unchecked_since_us)
             self._on_takeover(state, first_base)
@@ -281,7 +290,10 @@ class SegmentUploader:
         return None
 
     def _upload(self, state: WriterState) -> bool:
-        """Try to upload the next segment; return False if no entries wait."""
+        """Try to upload the next segment; return False if no entries wait.
+
+        True does not mean success: after a conflict or an overflow, a takeover is due.
+        """
         tail = state.tail
         now = native.monotonic()
         changes = self._backlog.after(tail.header.end.index, SEGMENT_BYTES)
@@ -339,8 +351,10 @@ class SegmentUploader:
         if not archive.write(name, tail.header, body):
             return False
         self.last_upload_us = now_us()
-        # The name may have been free only because of a merge. If the head cannot be
-        # read, uploads go on. A base backup repeats the check, and fails in that case.
+        # A successor may have written this number long ago, and then merged and deleted
+        # it. The head shows that. If the head cannot be read, assume the best, so that
+        # uploads go on. The next base backup makes the same check, and fails on an
+        # error.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
@@ -349,12 +363,18 @@ class SegmentUploader:
 def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
     """Return the offsets for ``SegmentBody.late``, without those that need no warning.
 
-    A late entry may have been committed before its recorded time, so a restore that
-    stops just before it warns. No warning is needed if that entry is empty, and all
-    later ones up to the next exact time are empty too.
+    A *late* entry may have been committed before its recorded time. A restore to a time
+    that stops just before it may therefore lack a change, and warns. An empty entry
+    changes nothing, so it matters only if a late change may be right behind it. With
+    ``-`` for an empty entry, ``x`` for a request, and brackets around the late ones::
+
+        [- x -] x    keeps offsets 0 and 1, but not 2
     """
-    kept = [len(data)]  # A sentinel: the next segment may begin with a late change.
+    kept: list[int] = []
+    # Go backwards, and assume that the next segment begins with a late change.
+    next_kept = len(data)
     for offset in reversed(late):
-        if data[offset] or kept[-1] == offset + 1:
+        if data[offset] or offset + 1 == next_kept:
             kept.append(offset)
-    return sorted(kept[1:])
+            next_kept = offset
+    return sorted(kept)

@@ -141,9 +141,10 @@ class StartCheck:
         return not self._must_stop_for(chosen_at)
 
     def _must_stop_for(self, other_chosen_at: float) -> bool:
-        """Return whether a timeline that has more writes would stop this member.
+        """Return whether a timeline with writes that this member lacks would stop it.
 
-        ``other_chosen_at`` is the Unix time at which an operator last chose its data.
+        ``other_chosen_at`` is the Unix time at which an operator last chose that
+        timeline's data, or 0. The member may go on only if its own was chosen later.
         """
         found = Findings(
             other_has_more=True,
@@ -157,6 +158,7 @@ class StartCheck:
         state = self._state
         tails = list(catalog.tails(self._archive))
         if state is State.PASSED_EMPTY:
+            # A timeline that began after this process is its own, or a running copy's.
             started_us = self._started_us
             tails = [t for t in tails if catalog.started_before(t.timeline, started_us)]
         self._tails = own_tails(self._feed, tails)
@@ -181,13 +183,14 @@ class StartCheck:
         """Return a tail with writes that the member lacks; ``tails`` is newest first."""
         if not (related := self._with_store_ids(tails)):
             return None
-        # A store that was restored from this one has other IDs, but the same family.
+        # First look for a store that has replaced this one. It was restored from our
+        # timeline, so it has other IDs, but a newer timeline in the same family.
         own = related[0]
         family = own.header.origin.family
         newer = tails[: tails.index(own)]
         restored = [tail for tail in newer if tail.header.origin.family == family]
         if any(self._is_replacement(tail, own) for tail in restored):
-            return restored[0]
+            return restored[0]  # The newest, as it may have been replaced in turn.
         return self._find_diverged([t for t in related if not self.is_given_up(t)])
 
     def _is_replacement(self, newer: Tail, own: Tail) -> bool:
@@ -203,9 +206,10 @@ class StartCheck:
         # A store that was restored to an earlier moment is not meant as a continuation.
         if not parent.was_newest:
             return False
+        # A replacement runs at one of this store's peer URLs; a drill runs elsewhere.
         shared_urls = set(deployment.peer_urls) & set(self._feed.deployment.peer_urls)
         is_automatic = parent.is_automatic
-        if is_automatic is None:
+        if is_automatic is None:  # An older header; see ``Parent.is_automatic``.
             is_automatic = bool(parent.bumped_to)
         # Someone who tests a restore by hand has the default URL too, on any machine.
         if not is_automatic:
@@ -219,7 +223,8 @@ class StartCheck:
         # If this store wrote after the other had started, the two ran side by side.
         if catalog.started_before(newer.timeline, own.header.time_us):
             return False
-        # A restore is a choice of data too, which only a later choice overrides.
+        # The restore counts as a choice of the other store's data. This member goes on
+        # only if it was started with --force-new-cluster after that.
         return self._must_stop_for(catalog.start_time_us(newer.timeline) / 1e6)
 
     def _find_diverged(self, tails: list[Tail]) -> Tail | None:
@@ -229,13 +234,14 @@ class StartCheck:
             return None
         # Some of the timelines may be a copy's. A copy that diverges starts a new
         # family, so follow the family of the newest timeline that is known to be ours.
-        own = (tail for tail in tails if matcher.relation(tail).is_own)
-        family = next(own, tails[0]).header.origin.family
+        known_own = (tail for tail in tails if matcher.relation(tail).is_own)
+        family = next(known_own, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)
         # If we have its last request, we lack only elections, which change no data.
-        request = newest.header.last_request
-        if request and request == self._backlog.last_request(request[0]):
-            return None
+        if request := newest.header.last_request:
+            index, _ = request
+            if request == self._backlog.last_request(index):
+                return None
         return newest if matcher.has_diverged(newest) else None
 
     def _explain(self, ahead: Tail) -> str:
@@ -243,7 +249,9 @@ class StartCheck:
         first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"
-        if first > last:  # They made no revisions, or the numbers were used again.
+        # The range is empty if the missing changes made no revision, as with leases, or
+        # if this store has used the same numbers for other writes.
+        if first > last:
             missing = f"they end at revision {last}"
         accept = "start once with --force-new-cluster"
         if not self._feed.has_local_log:

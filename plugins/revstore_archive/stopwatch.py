@@ -21,11 +21,14 @@ class Stopwatch:
 
     def __init__(self, retention_s: float) -> None:
         self.margin_us = int(retention_s * DOWNTIME_TO_RETENTION_RATIO * 1e6)
-        """Only the wall clock can measure how long a store was stopped, and it may be
-        wrong. So a stop adds this much at most, and the retention keeps this much more.
+        """The most that one stop of the store adds to the age.
+
+        Only the wall clock can measure a stop, and it may be wrong. The retention keeps
+        this much extra, so one overestimated stop expires nothing early.
         """
         self._offset_us = -_monotonic_us()
         self._is_set = False
+        """True once ``follow`` has been called. Until then, the age counts from 0."""
 
     def elapsed_us(self) -> int:
         return _monotonic_us() + self._offset_us

@@ -31,6 +31,7 @@ import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -65,8 +66,21 @@ class Family(Enum):
     NEW = auto()
 
 
+class _Predecessor(NamedTuple):
+    """An older timeline with this store's IDs, which the member cannot continue.
+
+    It decides the family of the new timeline, and the warning that the operator gets.
+    """
+
+    tail: Tail
+    relation: Relation
+
+
 def choose_timeline(relations: Sequence[Relation]) -> int | None:
-    """Apply the module's table to timelines, newest first; None means a new one."""
+    """Apply the module's table to the relations of the timelines, newest first.
+
+    Returns the position of the timeline to write to, or None to start a new one.
+    """
     for wanted in ({Relation.CONTIGUOUS}, {Relation.GAP, Relation.DAMAGED}):
         for position, relation in enumerate(relations):
             if relation in wanted:
@@ -128,7 +142,8 @@ class Takeover:
             return None
         matcher = self._matcher
         tails: list[Tail] = []
-        # The usual case needs neither a quorum nor a look at older timelines.
+        # Usually, the newest timeline can be continued. Stop at the first such one,
+        # before reading older ones, and before ``catch_up``, which needs a quorum.
         for tail in self._writable(matcher.tails()):
             if matcher.relation(tail) is Relation.CONTIGUOUS:
                 check_encryption(self._options, tail)
@@ -138,12 +153,13 @@ class Takeover:
         self._feed.catch_up()
         spans_now = [tail.span for tail in self._writable(matcher.tails())]
         if spans_now != [tail.span for tail in tails]:
-            return None  # Catching up has revealed more of this store's IDs.
+            # The new entries may have added a store ID that another timeline has.
+            return None
         relations = [matcher.relation(tail) for tail in tails]
         if not self._feed.is_leader():
             return None
         if (chosen := choose_timeline(relations)) is None:
-            return self._start_timeline(*self._find_past(tails, relations))
+            return self._start_timeline(self._find_predecessor(tails, relations))
         tail, relation = tails[chosen], relations[chosen]
         check_encryption(self._options, tail)
         if relation is Relation.CONTIGUOUS:
@@ -154,22 +170,27 @@ class Takeover:
         """Leave out the timelines of other deployments (invariant 4)."""
         return (tail for tail in tails if may_continue(self._feed, tail.header))
 
-    def _find_past(
+    def _find_predecessor(
         self, writable: list[Tail], relations: list[Relation]
-    ) -> tuple[Tail | None, Relation | None]:
-        """Return the timeline that is likeliest to be this store's past, if any."""
-        candidates = [(writable[0], relations[0])] if writable else []
-        if not writable or relations[0] is not Relation.DIVERGED:
-            # The store may have been archived under another token.
-            candidates += [
-                (tail, self._matcher.relation(tail))
-                for tail in self._matcher.tails()
-                if not may_continue(self._feed, tail.header)
-            ]
-        for tail, relation in candidates:
-            if relation.is_own:
-                return tail, relation
-        return candidates[0] if candidates else (None, None)
+    ) -> _Predecessor | None:
+        """Return the timeline that is likeliest to be this store's past, if any.
+
+        ``writable`` has this deployment's timelines, each DIVERGED or UNKNOWN.
+        """
+        newest = _Predecessor(writable[0], relations[0]) if writable else None
+        if newest and newest.relation is Relation.DIVERGED:
+            return newest
+        # If the cluster token has changed, the store's past is in a timeline that now
+        # belongs to another deployment.
+        foreign = [
+            _Predecessor(tail, self._matcher.relation(tail))
+            for tail in self._matcher.tails()
+            if not may_continue(self._feed, tail.header)
+        ]
+        for candidate in foreign:
+            if candidate.relation.is_own:
+                return candidate
+        return newest or next(iter(foreign), None)
 
     def _start_after_gap(
         self, tail: Tail, relation: Relation
@@ -189,16 +210,17 @@ class Takeover:
         return None
 
     def _start_timeline(
-        self, past: Tail | None, relation: Relation | None
+        self, predecessor: _Predecessor | None
     ) -> tuple[Tail, PendingBase] | None:
-        """Start a timeline. ``past`` and its ``relation`` are from ``_find_past``."""
+        """Start a timeline, and warn of whatever is unusual about that."""
         archive = self._archive
-        known_span = self._uploads.span
-        origin = self._new_origin(past, relation)
+        past = predecessor.tail if predecessor else None
+        last_written_span = self._uploads.span
+        origin = self._new_origin(predecessor)
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
         store_ids = self._feed.store_ids()
         if past is None and any(tail.header.store_ids & store_ids for tail in tails):
-            return None  # An earlier listing was incomplete.
+            return None  # The listing in ``run`` has missed a timeline of this store.
         parent = _find_parent(origin, tails)
         # A restore for this deployment will choose between these and the new timeline.
         alternatives = list(self._writable(tails)) or tails
@@ -207,35 +229,39 @@ class Takeover:
             check_encryption(self._options, past or newest)
             origin = replace(origin, seen=(newest.span, newest.number))
         if parent is None:
-            # Either the store began empty, or its first state is not in this archive,
-            # as after a restore from another URL.
+            # Either the store began empty, which ``Parent()`` stands for, or its first
+            # state is not in this archive, as after a restore from another URL.
             began_empty = not self._feed.start.index
             origin = replace(origin, parent=Parent() if began_empty else None)
         span = catalog.span_name(catalog.new_timeline(archive), 1)
-        if (started := self._starter.start(span, origin, None)) is None:
+        if (started := self._starter.start(span, origin, previous=None)) is None:
             return None
         new, _ = started
 
-        if past is not None:
-            self._report_past(past, relation, new)
-        elif known_span:
-            # The archive may only be unmounted. If the old timeline returns, the kept
-            # entries let it go on without a gap.
+        if predecessor is not None:
+            self._report_predecessor(predecessor, new)
+        elif last_written_span:
+            # The member has archived before, but that timeline is gone. The volume may
+            # only be unmounted. Keep the entries, so that the old timeline can go on
+            # without a gap if it returns.
             if self._backlog.keep_after is None:
                 self._backlog.keep_after = self._uploads.index
-            self.warnings.missing_timeline(known_span)
+            self.warnings.missing_timeline(last_written_span)
         elif parent is not None and (text := later_writes(origin, parent.header)):
             self.warnings.restored_too_early(text)
         if (source := past or parent) and not may_continue(self._feed, source.header):
             self.warnings.other_deployment(source, new, self._feed.deployment.token)
-        # A diverged timeline is another store's too, but has had its own warning.
+        # A diverged timeline is another store's too, but has had its own warning. An
+        # unknown one gets this warning as well, but has been counted as a gap already.
+        relation = predecessor.relation if predecessor else None
         reported = past if relation is Relation.DIVERGED else None
-        if other := _find_other_store(new, alternatives, tails, reported):
+        if other := _find_other_store(new, alternatives, tails, ignored=reported):
             is_counted = relation is Relation.UNKNOWN
             self.warnings.other_store(other, new, is_counted=is_counted)
         return started
 
-    def _report_past(self, past: Tail, relation: Relation | None, new: Tail) -> None:
+    def _report_predecessor(self, predecessor: _Predecessor, new: Tail) -> None:
+        past, relation = predecessor
         if relation is Relation.DIVERGED:
             self.warnings.diverged(past, new, self._backlog.shared_revision)
         elif relation is Relation.UNKNOWN:
@@ -243,11 +269,12 @@ class Takeover:
         elif relation is not Relation.CONTIGUOUS:
             self.warnings.gap(past, new)
 
-    def _new_origin(self, past: Tail | None, relation: Relation | None) -> Origin:
+    def _new_origin(self, predecessor: _Predecessor | None) -> Origin:
         """Return the origin that says whose history a new timeline continues."""
         fresh = Origin(family=secrets.token_hex(8))
-        if past is None or relation is None:
+        if predecessor is None:
             return self._restored_from() or fresh
+        past, relation = predecessor
         feed = self._feed
         family = choose_family(
             relation,
@@ -264,7 +291,9 @@ class Takeover:
     def _restored_from(self) -> Origin | None:
         """Return the origin that a restore from an archive has left for this store."""
         if (restore := self._feed.recoveries().last_restore) is None:
-            return self._uploads.restored_from
+            return (
+                self._uploads.restored_from
+            )  # An older release's restore left it here.
         # A restore from a backup file leaves an empty note.
         with suppress(msgspec.DecodeError):
             return msgspec.json.decode(restore.note, type=Origin)

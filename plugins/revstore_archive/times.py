@@ -42,7 +42,8 @@ _FORMS = (
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<zone>\S+) (?P<year>\d{{4}})",
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<year>\d{{4}}) ?(?P<zone>.*)",
 )
-# Go and mail append the zone's abbreviation to a full offset. "-2 days" is no offset.
+# An offset in lower case: "+1", "utc-05:30", mail's "+0100 (cet)", Go's "+0100 cet".
+# A bare word may follow only a full offset, or "-2 days" would pass for one.
 _OFFSET = r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?:(?<=[\d:]{4}) [a-z]{3,5}| \([a-z]{3,5}\))?"
 
 
@@ -104,7 +105,8 @@ def _to_datetime(text: str, fields: dict[str, str]) -> datetime:
         )
     except ValueError as exc:
         raise ValueError(f"{text!r} is not a valid time: {exc}") from None
-    # The two differ only in the hour that daylight saving time repeats or skips.
+    # ``fold`` picks the second occurrence of a local time. It changes the offset only
+    # in the hour that daylight saving time repeats or skips.
     if moment.utcoffset() != moment.replace(fold=1).utcoffset():
         raise ValueError(
             f"{text!r} is ambiguous, because the clocks change then; write an offset "

@@ -48,11 +48,12 @@ class Action(Enum):
 _ACTIONS = {
     # The action of a leader, and that of a follower.
     Writer.NONE: (Action.TAKE_OVER, Action.STAND_BY),
-    # A deposed leader uploads once more, because its successor may be stopping too.
+    # A deposed leader uploads once more. If the whole cluster is shutting down, its
+    # successor may never get to it.
     Writer.ACTIVE: (Action.UPLOAD, Action.UPLOAD_LAST),
     # A leader keeps its span meanwhile: if only a response was lost, it carries on.
     Writer.CONFLICT: (Action.TAKE_OVER, Action.STAND_BY),
-    # What it knows of the span's base backups is stale, so it must start afresh.
+    # The other writer may have added or expired bases, so our state is stale.
     Writer.OVERTAKEN: (Action.RESET, Action.RESET),
 }
 
@@ -91,7 +92,8 @@ def is_segment_due(
         has_local_log: the member can read its recent entries again after a restart.
         intervals: the time since the last upload, in ``--archive-interval``s.
     """
-    # Even an election's entry would be lost at the restart, and leave a gap.
+    # A member without a local log (PostgreSQL) cannot read its entries again after a
+    # restart. Any that it has not uploaded, even an election's, would leave a gap.
     if is_last_chance and not has_local_log:
         return True
     # Elections change no data, so their entries can wait for the next request.

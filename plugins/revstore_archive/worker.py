@@ -91,8 +91,8 @@ class Worker:
                 delay_s = min(2 * delay_s, self._slowness * BACKOFF_MAX_S)
                 if self._is_hurried:
                     delay_s = min(delay_s, HURRIED_DELAY_MAX_S)
-            # A drained worker keeps running, because another one may still need its
-            # help.
+            # A drained worker keeps running. A base backup that is still being uploaded
+            # may need it, for example to resolve a conflict.
             self.is_drained |= is_final
             self._wake.wait(delay_s)
 

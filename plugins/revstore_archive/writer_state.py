@@ -19,6 +19,8 @@ from revstore_archive.times import now_us
 
 SIZES_MAX = 10_000
 """Bounds ``WriterState.sizes`` while ``Maintenance`` takes none."""
+NO_HEAD = -1
+"""In place of the head's number, for a span that has no head yet."""
 
 
 class PendingBase(NamedTuple):
@@ -43,14 +45,14 @@ class WriterState:
     # Written by ``SegmentUploader``.
     tail: Tail
     """The span's last segment."""
-    head: int = -1
+    head: int = NO_HEAD
     """The number in the span's ``head`` object. Only earlier segments are merged."""
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
     """The numbers and uncompressed sizes of new segments, for ``Maintenance``."""
     deposed_at: float = inf
-    """The monotonic time at which the member was first seen not to lead."""
+    """The monotonic time at which the member was first seen not to lead, or ``inf``."""
 
     # Written by ``BaseUploader``.
     base: BaseHeader | None = None
@@ -58,9 +60,10 @@ class WriterState:
 
     # Written by ``Maintenance``.
     unchecked_since_us: int | None = None
-    """The Unix time since which the span is not known to be restorable. It is None
-    while the last check of the base and the segments after it (``chain.py``) has
-    passed.
+    """The Unix time since which the span is not known to be restorable.
+
+    It is None if the last check of the base and its segments (``chain.py``) has passed.
+    Otherwise, the lag metric counts from this time.
     """
     broken_base: BaseHeader | None = None
     """A base for which that check has failed. ``BaseUploader`` then takes a new one."""
