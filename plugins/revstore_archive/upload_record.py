@@ -9,7 +9,9 @@ A copy of the data directory has the record too, but only for the segments from 
 the copy, which are its history as well.
 
 If an update is lost, the member fails to recognize a segment of its own, and at worst
-starts a new timeline. So the file is not synced, and errors are ignored.
+starts a new timeline. So the file is not synced, and errors are ignored. The exception
+is ``was_outvoted``: without it, the member would continue a span that restores to other
+data. A record with that flag is synced, and a failed write of it is repeated.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from revstore.interfaces.plugin_tools import sync_directory, sync_file
 from revstore_archive.headers import Origin, SegmentHeader
 
 FILE = "archive.json"
@@ -73,6 +76,8 @@ class UploadRecord:
                 self._record = msgspec.json.decode(
                     self._path.read_bytes(), type=_Record
                 )
+        self._saved = self._record
+        """The record in the file. It differs from ``_record`` after a failed write."""
 
     @property
     def span(self) -> str:
@@ -110,6 +115,7 @@ class UploadRecord:
         return is_attempt or self.covers(span, header.end.index)
 
     def set_outvoted(self) -> None:
+        """Call it repeatedly while the member is outvoted, to retry a failed write."""
         self._save(replace(self._record, was_outvoted=True))
 
     def add_attempt(self, span: str, header: SegmentHeader) -> None:
@@ -152,13 +158,24 @@ class UploadRecord:
         self._path = None
 
     def _save(self, record: _Record) -> None:
-        has_changed = record != self._record
         self._record = record
-        if has_changed and (path := self._path) is not None:
+        if record != self._saved and (path := self._path) is not None:
             with suppress(OSError):
-                partial = path.with_suffix(".tmp")
-                partial.write_bytes(msgspec.json.encode(record))
-                partial.replace(path)
+                _write(path, msgspec.json.encode(record), sync=record.was_outvoted)
+                self._saved = record
+
+
+def _write(path: Path, data: bytes, *, sync: bool) -> None:
+    """Replace a file atomically. Raises: OSError."""
+    partial = path.with_suffix(".tmp")
+    with partial.open("wb") as file:
+        file.write(data)
+        if sync:
+            file.flush()
+            sync_file(file.fileno())
+    partial.replace(path)
+    if sync:
+        sync_directory(path.parent)
 
 
 def _fingerprint(span: str, header: SegmentHeader) -> str:
