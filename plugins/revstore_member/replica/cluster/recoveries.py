@@ -13,6 +13,7 @@ addition that a member must make before it serves:
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -93,7 +94,7 @@ class RecoveryRecord(Component):
             self._is_proposing = True
             # Leave out the restores: in an entry, a restore means "jump now".
             additions = replace(self._store.recoveries, restores=())
-            self.propose(additions, self._on_shared)
+            self.propose(additions, partial(self._on_shared, self._store.recoveries))
 
     def propose(self, additions: Recoveries, done: Callable[[bool], None]) -> None:
         """Add to every member's record. ``done`` gets True if that is known to be done."""
@@ -113,9 +114,10 @@ class RecoveryRecord(Component):
     def _on_jump_finished(self, is_applied: bool) -> None:
         self._is_proposing = False
 
-    def _on_shared(self, is_applied: bool) -> None:
+    def _on_shared(self, shared: Recoveries, is_applied: bool) -> None:
         self._is_proposing = False
-        self._must_share = not is_applied
+        # ``share`` may have added more while the proposal was pending.
+        self._must_share = not is_applied or shared != self._store.recoveries
 
     def _pending_restore(self) -> Restore | None:
         """Return the restore that still needs its jump, if there is one."""

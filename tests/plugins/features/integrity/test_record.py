@@ -64,6 +64,19 @@ def test_status_of_a_peer_without_the_record():
     assert peer.find_recovery_without(3) is None
 
 
+def test_recoveries_that_are_shared_at_once_all_arrive(tmp_path):
+    """The second is added while the proposal of the first is pending."""
+    forced = (ForcedRecovery(1.0), ForcedRecovery(2.0))
+    with VirtualCluster(tmp_path) as cluster:
+        cluster.settle()
+        record = cluster.elect("a").replica.recovery_record
+        for recovery in forced:
+            record.share(Recoveries(forced=(recovery,)))
+        cluster.until(record.may_serve)
+        cluster.advance(0.5)
+        assert cluster["b"].replica.store.recoveries.forced == forced
+
+
 def forced_with_a_backup(cluster, backup):
     member = cluster["a"]
     cluster.settle()
