@@ -45,7 +45,8 @@ def make_logger(
     def log(error: ApiError | None) -> None:
         if error is None:
             LOG.info(MESSAGES[change.kind], **fields | _find_urls(replica, change))
-        elif error == errors.TIMEOUT:  # The change may still be committed.
+        elif error in (errors.TIMEOUT, replica.stop_error()):
+            # The change may still be committed.
             LOG.warn(
                 "an operation has an unknown outcome", error=error.message, **fields
             )

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from revstore_features.membership.automatic.agent import MembershipAgent
+from revstore_features.membership.automatic.change_log import make_logger
 from revstore_features.membership.automatic.messages import (
     Proposal,
     Query,
@@ -34,3 +35,16 @@ def test_two_removals_from_one_member_list(tmp_path):
         cluster.advance(1.0)
         assert refusals == ["", "the member list has changed"]
         assert leader.voter_ids() == {cluster[name].id for name in "abce"}
+
+
+def test_a_change_that_a_stop_interrupts_is_logged(tmp_path, caplog):
+    """The other members may still commit it."""
+    with VirtualCluster(tmp_path) as cluster:
+        cluster.settle()
+        leader = cluster.elect("a").replica
+        log = make_logger(
+            leader, MemberChange(MemberChangeKind.REMOVE, cluster["c"].id)
+        )
+        leader.stop()
+        log(leader.stop_error())
+        assert "an operation has an unknown outcome" in caplog.messages
