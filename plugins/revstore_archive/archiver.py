@@ -1,4 +1,4 @@
-"""The listener that archives a member: it creates the parts, and reports on them.
+"""The listener that archives a member: it runs the workers, and reports their metrics.
 
 The member's thread only appends committed entries to the *backlog*, in memory. All I/O
 runs on five worker threads, so a slow bucket never delays a write:
@@ -13,9 +13,12 @@ times        ``commit_times.py``    save the entries' commit times on the local 
 audit        ``follower_check.py``  on a follower, check that the leader archives
 ===========  =====================  ===================================================
 
-The first three work only on the *writer*: the leader, once it has found its place in
-the archive (its *takeover*). Before that, ``start_check.py`` stops a member whose data
-is older than the archive.
+The first three work only on the *writer*: the leader, once its *takeover* has found the
+place in the archive to upload to. Before a member serves or uploads, ``start_check.py``
+stops it if its data is older than the archive's.
+
+A restore needs a base backup as well as the segments. So uploads count as restorable
+only once the maintenance worker's *check* of both has passed.
 """
 
 from __future__ import annotations
@@ -115,8 +118,9 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # Such a batch comes from another leader, an earlier process or a snapshot, so
-        # the archive may have it too.
+        # Late entries were committed by another leader or an earlier process, and an
+        # empty batch stands for a snapshot. Either way, another process may have
+        # uploaded these revisions.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for part in self._commit_times.restore_times(batch):
@@ -130,12 +134,16 @@ class Archiver(Listener):
         """Return the age of the oldest change that is not known to be restorable.
 
         On a follower, that is the change that it could not find in the archive. On a
-        leader, it is the oldest request that waits for its upload. But while the archive
-        has not passed its check, as before the takeover, the lag is at least that long.
+        leader, it is the oldest request that waits for its upload. But until a check
+        has passed, nothing is known to be restorable, so that wait counts as lag too.
         """
         if self._feed.is_leader():
-            writer = self._segments.writer_state or self._segments
-            times_us = (writer.unchecked_since_us, self._backlog.waiting_since_us)
+            segments = self._segments
+            if (state := segments.writer_state) is not None:
+                unchecked_since_us = state.unchecked_since_us
+            else:  # The takeover has not finished.
+                unchecked_since_us = segments.unchecked_since_us
+            times_us = (unchecked_since_us, self._backlog.waiting_since_us)
             since_us = min(filter(None, times_us), default=None)
         else:
             since_us = self._follower_check.missing_since_us
@@ -145,7 +153,7 @@ class Archiver(Listener):
         return max(now_us() - since_us, 1) / 1e6
 
     def _lasting_failures(self) -> int:
-        """Count the non-transient failures of the workers that a passed check needs."""
+        """Count the non-transient failures to upload a base or to check the archive."""
         return sum(
             self.workers[name].lasting_failures for name in ("bases", "maintenance")
         )
@@ -158,7 +166,8 @@ class Archiver(Listener):
         state = segments.writer_state
         last = state.tail.header if state else None
         base = state.base if state else None
-        restorable = last if state and state.unchecked_since_us is None else None
+        has_passed_check = state is not None and state.unchecked_since_us is None
+        restorable = last if has_passed_check else None
         # Until this process has uploaded, the last entry's time is the best estimate.
         uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
@@ -208,8 +217,9 @@ class Archiver(Listener):
         if not self.workers["segments"].drain():
             return False
         state = self._current()
+        awaits_check = state is not None and state.unchecked_since_us is not None
         has_failed = self._lasting_failures() > self._failures_at_drain
-        return state is None or state.unchecked_since_us is None or has_failed
+        return not awaits_check or has_failed
 
     def close(self) -> None:
         self._is_closed = True

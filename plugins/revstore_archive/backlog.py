@@ -2,7 +2,8 @@
 
 The leader uploads them from here, in batches called *segments*, and then drops them.
 Followers hold them too, so that a new leader can continue where the old one stopped. It
-also compares them with the last segment, to be sure that the archive is its own.
+first compares them with the last segment, because a copy of the store may have written
+that one (``Backlog.continues``).
 
 If the bucket is down for so long that the backlog overflows, the oldest entries are
 dropped, and the archive gets a gap. Writes are never held up.
@@ -34,7 +35,7 @@ from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
 KEPT_BYTES_MAX = 4 << 20
-"""The limit for ``Backlog.keep_after``; small, as each upload scans what is kept."""
+"""Above this size, ``Backlog.keep_after`` is given up, as each upload scans it all."""
 ENTRY_OVERHEAD_BYTES = 200
 """It must equal the overhead that ``Feed.recent`` counts, so that a restart reads the
 whole backlog from the log again.
@@ -43,7 +44,9 @@ BATCH_OVERHEAD_BYTES = 400
 PAGE_BYTES = 1 << 20
 """The size of the batches that ``pages`` makes."""
 UNKNOWN_REVISION = 0
-"""The revision after a batch that was read from the log, which stores none."""
+"""Stands for the revision at the end of a batch that was read from the Raft log after a
+restart. The log stores no revisions.
+"""
 
 
 class Changes(NamedTuple):
@@ -64,21 +67,23 @@ class Backlog:
         self._batches: deque[tuple[CommittedBatch, int]] = deque()
         """Each with its size in bytes."""
         self._start: LogPosition | None = start
-        """The position before the first entry, if it is known."""
+        """The position at ``start_index``; None if its term or revision is unknown."""
         self._dropped_request: Entry | None = None
         """The last request before the first entry, if it is known."""
         self.start_index = start.index
         """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """The last revision that the archive's history may share with ours. Later ones
-        are this leader's own writes, not yet uploaded. It is used only in messages, to
-        name the revisions that a diverged store lacks.
+        """The last revision that may be in the archive. This member wrote the later
+        ones as the leader, and has not uploaded them. If a copy of the store turns out
+        to have continued the archive, the warning names this as the last common one.
         """
         self.keep_after: int | None = None
-        """If set, the entries after this index are kept even once uploaded. The archive's
-        volume may be unmounted, so that they went to its empty mount point. The real
-        archive needs them if it is mounted again.
+        """If set, the entries after this index are kept even once uploaded.
+
+        It is set when the member's earlier uploads seem to be gone. The archive's volume
+        may just be unmounted, and new uploads then go to the empty mount point. Once it
+        is mounted again, the kept entries continue the real archive without a gap.
         """
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
@@ -90,13 +95,15 @@ class Backlog:
         size = sum([len(entry.data) for entry in entries])
         size += ENTRY_OVERHEAD_BYTES * len(entries) + BATCH_OVERHEAD_BYTES
         with self._lock:
-            if (before := batch.end.index - len(entries)) != self.end.index:
-                # A snapshot has skipped entries, so start over. They may have had
-                # requests.
+            before = batch.end.index - len(entries)
+            if before != self.end.index:
+                # A snapshot has skipped entries, so start over.
                 self._batches.clear()
                 self._dropped_request = None
                 self._start = None if entries else batch.end
-                self.start_index, self.size_bytes = before, 0
+                self.start_index = before
+                self.size_bytes = 0
+                # The skipped entries may include requests that are not archived.
                 self.waiting_since_us = self.waiting_since_us or now_us()
             self._batches.append((batch, size))
             self.size_bytes += size
@@ -115,8 +122,12 @@ class Backlog:
         self._dropped_request = next(dropped, self._dropped_request)
 
     def set_archived(self, index: int) -> None:
-        """Drop the entries up to ``index``. The last batch stays, for ``continues``."""
+        """Record that the archive has the entries up to ``index``, and drop them.
+
+        The batch with that entry stays, so that ``continues`` has something to compare.
+        """
         with self._lock:
+            # Entries were dropped before their upload, so they still count as waiting.
             if index < self.start_index:
                 return
             self._drop_before(index if self.keep_after is None else self.keep_after)
@@ -153,14 +164,16 @@ class Backlog:
         times_us: list[int] = []
         late: list[int] = []
         for batch, size in batches:
-            if (count := batch.end.index - index) <= 0:
+            if batch.end.index <= index:
                 continue
             # A segment's header needs the revision, so stop only where that is known.
             if bytes_max <= 0 and end.revision != UNKNOWN_REVISION:
                 break
-            skip = max(len(batch.entries) - count, 0)
-            done = len(entries)
-            late += range(done, done + batch.late_count - skip)
+            # ``index`` may lie inside the first batch.
+            skip = max(len(batch.entries) - (batch.end.index - index), 0)
+            # The late entries of a batch are its first ones.
+            offset = len(entries)
+            late += range(offset, offset + batch.late_count - skip)
             entries += batch.entries[skip:]
             times_us += batch.times_us[skip:]
             end = batch.end
@@ -169,15 +182,16 @@ class Backlog:
 
     def has(self, position: LogPosition) -> bool:
         """Return whether the backlog has an entry with a position's index and term."""
-        changes = self.after(position.index - 1, 1)
+        changes = self.after(position.index - 1, bytes_max=1)
         if changes is None or not changes.entries:
             return False
+        # At the end of a batch, the revision can be compared too.
         if changes.end.index == position.index:
             return changes.end == position
         return changes.entries[0].term == position.term
 
     def last_request(self, index: int) -> tuple[int, int] | None:
-        """Return ``SegmentHeader.last_request`` for a segment that ends at ``index``."""
+        """Return the index and ID of the last request up to ``index``, if known."""
         with self._lock:
             if not self.start_index <= index <= self.end.index:
                 return None
@@ -193,16 +207,14 @@ class Backlog:
         return entry.index, request.header.ID or request.ID
 
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
-        """Return whether a segment matches our entries, and we have all later ones."""
+        """Return whether a segment matches our entries, and we have all later ones.
+
+        An equal index and term is not enough. A copy of the store uses the same ones
+        for other requests, so the requests are compared too.
+        """
         end = header.end
-        theirs = header.last_request
-        # Requests carry unique IDs, so copies of a store that have diverged differ
-        # here.
-        ours = self.last_request(end.index)
-        if theirs and ours != theirs:
-            is_before_backlog = ours is None and theirs[0] <= self.start_index
-            if not is_before_backlog:
-                return False
+        if self._has_other_last_request(header):
+            return False
         with self._lock:
             if not self.start_index < end.index <= self.end.index:
                 # No entries overlap, so it must end just where the backlog begins.
@@ -214,25 +226,52 @@ class Backlog:
         )
         if any(each.index == end.index and each != end for each in ends):
             return False
-        # So must the requests, as far back as both sides have them.
+        # So must the requests, from the end back as far as both sides have them. An
+        # empty segment starts after its own end, but we still need that entry's term.
         first = min(header.first_index, end.index)
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
         stored = without_tokens(body.requests)  # Older segments still have logins.
         pairs = zip(reversed(requests(own)), reversed(stored), strict=False)
         return own[-1].term == end.term and all(a == b for a, b in pairs)
 
+    def _has_other_last_request(self, header: SegmentHeader) -> bool:
+        """Return whether the last request up to a segment's end differs from ours.
+
+        Each request has a unique ID, so this tells diverged copies of a store apart.
+        """
+        theirs = header.last_request
+        if not theirs:
+            return False
+        ours = self.last_request(header.end.index)
+        if ours is not None:
+            return ours != theirs
+        # We know of no request. That proves nothing if theirs precedes the backlog.
+        their_index, _ = theirs
+        return their_index > self.start_index
+
 
 def pages(entries: Sequence[Entry], end: LogPosition) -> Iterator[CommittedBatch]:
-    """Cut entries from the log into batches that are small enough to drop one by one."""
-    time_us, start, size = now_us(), 0, 0
+    """Cut entries from the log into batches that are small enough to drop one by one.
+
+    ``end`` is the position after the last entry. The log has no times, so all entries
+    get the present one, and count as late.
+    """
+    time_us = now_us()
+    start = size = 0
     for stop, entry in enumerate(entries, 1):
         size += len(entry.data) + ENTRY_OVERHEAD_BYTES
-        if size >= PAGE_BYTES or stop == len(entries):
+        is_last = stop == len(entries)
+        if size >= PAGE_BYTES or is_last:
             page = entries[start:stop]
-            position = LogPosition(entry.index, entry.term, UNKNOWN_REVISION)
-            position = end if stop == len(entries) else position
-            yield CommittedBatch(page, [time_us] * len(page), position, len(page))
-            start, size = stop, 0
+            position = (
+                end
+                if is_last
+                else LogPosition(entry.index, entry.term, UNKNOWN_REVISION)
+            )
+            times_us = [time_us] * len(page)
+            yield CommittedBatch(page, times_us, position, late_count=len(page))
+            start = stop
+            size = 0
 
 
 def is_request(entry: Entry) -> bool:

@@ -12,6 +12,9 @@ the log after the base has grown long  replaying it would make a restore slow
 =====================================  ===============================================
 
 A base is uploaded in parts. Its header goes last, so a base with a header is complete.
+
+A ``WriterState`` lasts for as long as this member writes to one span. An upload belongs
+to the state that it began under, and is abandoned once that is no longer the current one.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from math import inf
+from typing import NamedTuple
 
 from revstore.errors import Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
@@ -51,8 +55,18 @@ that a bucket that is full, or loses objects, does not get one base after anothe
 class _WriterStoppedError(Exception):
     """Abandons an upload, because the member no longer writes to that span.
 
-    It does not count as a failure, which would end a shutdown's wait for the next base.
+    ``step`` suppresses it. If it counted as a failure, a shutdown would stop waiting,
+    although the member may have begun another span, whose base is yet to come.
     """
+
+
+class _FirstBase(NamedTuple):
+    """The backup that a new span starts from, until it is uploaded."""
+
+    state: WriterState
+    tail: Tail
+    """The span's first segment. ``state.tail`` moves on while the backup waits."""
+    backup: PendingBase
 
 
 class BaseUploader:
@@ -76,14 +90,14 @@ class BaseUploader:
         self._stopwatch = stopwatch
         self._current = current
         self._upload_to = upload_to
-        self._first: deque[tuple[WriterState, Tail, PendingBase]] = deque()
-        """The first bases of new spans, which wait for their upload."""
+        self._first_bases: deque[_FirstBase] = deque()
         self._not_before = -inf
+        """The monotonic time at which the back-off ends; see ``DELAY_MAX_S``."""
         self._delay_s = 0.0
         self._uploaded: BaseHeader | None = None
         """The result of the last upload; None if that has not finished."""
         self._without_base: WriterState | None = None
-        """The state whose span was listed and had no base, to list it only once."""
+        """The last state whose span ``_adopt_base`` has listed in vain."""
         self.uploading = ""
         """The ID of the base that is being uploaded."""
         self.is_closing = False
@@ -93,19 +107,21 @@ class BaseUploader:
 
     def begin_span(self, state: WriterState, backup: PendingBase) -> None:
         """Queue a new span's first base. The segment uploader's thread calls this."""
-        self._first.append((state, state.tail, backup))
+        self._first_bases.append(_FirstBase(state, state.tail, backup))
 
     def step(self) -> bool:
         """Upload a base if one is due; return whether more may be due."""
-        # Read the state before the queue. It is published after ``begin_span``, so a
-        # new span's state is never seen without its first base.
+        # The other thread queues a new span's first base, and then makes the span's
+        # state current. Read in the opposite order, or we could see the state without
+        # its first base, and take a second one.
         state = self._current()
-        # A leader without a state may be about to publish it, so its first base waits.
-        if self._first and (state is not None or not self._feed.is_leader()):
-            owner, tail, backup = self._first.popleft()
-            with closing(backup.stream), suppress(_WriterStoppedError):
-                if owner is self._current():
-                    self._upload(owner, tail, backup)
+        # A leader without a state may be between those two steps. Its first base would
+        # look obsolete, so leave it in the queue.
+        if self._first_bases and (state is not None or not self._feed.is_leader()):
+            first = self._first_bases.popleft()
+            with closing(first.backup.stream), suppress(_WriterStoppedError):
+                if first.state is self._current():
+                    self._upload(first.state, first.tail, first.backup)
             return True
         if state is None:
             return False
@@ -114,18 +130,26 @@ class BaseUploader:
             # The bucket has kept our last base, so the back-off ends.
             self._not_before = -inf
             self._delay_s = 0
-        # After a change of leader, the span usually has a base already.
-        if state.base is None and state is not self._without_base:
-            if bases := catalog.read_bases(self._archive, state.span, []):
-                state.base = bases[-1]
-                return True
-            self._without_base = state
+        if state.base is None and self._adopt_base(state):
+            return True
         if not self._needs_base(state) or native.monotonic() < self._not_before:
             return False
-        tail, backup = state.tail, open_base(self._feed)
+        # Read the tail first, so that the backup is at least as new.
+        tail = state.tail
+        backup = open_base(self._feed)
         with closing(backup.stream), suppress(_WriterStoppedError):
             self._upload(state, tail, backup)
         return True
+
+    def _adopt_base(self, state: WriterState) -> bool:
+        """Set ``state.base`` to an earlier leader's base; return False if there is none."""
+        if state is self._without_base:  # List each span only once.
+            return False
+        if bases := catalog.read_bases(self._archive, state.span, problems=[]):
+            state.base = bases[-1]
+            return True
+        self._without_base = state
+        return False
 
     def _needs_base(self, state: WriterState) -> bool:
         base = state.base
@@ -142,7 +166,8 @@ class BaseUploader:
         if header.end.index <= newest.position.index:
             return False
         # The age is measured at the last change, so an idle store uploads nothing.
-        # abs() keeps a base from a clock that was far ahead from delaying the next one.
+        # Without abs(), a base that a wrong clock has dated next year would put off the
+        # next one until then.
         age_s = abs(header.time_us - newest.time_us) / 1e6
         bytes_max = max(LOG_BYTES_MIN, LOG_TO_BASE_RATIO * newest.size_bytes)
         logged_bytes = header.logged_bytes - newest.logged_bytes
@@ -151,13 +176,13 @@ class BaseUploader:
     def _upload(self, state: WriterState, tail: Tail, backup: PendingBase) -> None:
         """Upload a backup that is at least as new as ``tail``."""
         stream, span = backup.stream, tail.span
+        # A backup has only what the member has flushed to its backend.
         if stream.position.index < tail.header.end.index:
             raise Unavailable("the member could not flush its data")
-        # A base must not look older than its last entry, or a restore to a time between
-        # the two would include that entry.
-        time_us = max(
-            backup.time_us, self._upload_segments_to(state, stream.position.index)
-        )
+        last_entry_us = self._upload_segments_to(state, stream.position.index)
+        # If the clock has gone back, the base could look older than its last entry. A
+        # restore to a time between the two would then wrongly include that entry.
+        time_us = max(backup.time_us, last_entry_us)
         self.uploading = base_id = catalog.new_base_id(stream.position.index)
         self._uploaded = None
         sizes: list[int] = []
@@ -185,7 +210,7 @@ class BaseUploader:
             self.uploading = ""
             if self._uploaded is None:
                 self.abandoned += 1
-            if sizes:
+            if sizes:  # Only an attempt that has stored something causes a back-off.
                 self._not_before = native.monotonic() + self._delay_s
                 self._delay_s = min(2 * self._delay_s or 1, DELAY_MAX_S)
         LOG.info(
@@ -196,13 +221,17 @@ class BaseUploader:
         )
 
     def _upload_segments_to(self, state: WriterState, index: int) -> int:
-        """Upload the segments up to a base, and return its last entry's time, or 0.
+        """Upload the entries up to a base's ``index``, before the base itself.
 
-        This must precede the base. Only segments are written conditionally, so only
-        they show that no copy of the store has continued the span with other entries.
+        A copy of the store may have continued the span with other entries, and our base
+        must not land among them. A base has a unique name, so its upload would succeed
+        anyway. A segment's fails, because the copy has taken its number.
+
+        Returns the time of the entry ``index``, or 0 if the segments go beyond it.
         """
         last = self._upload_to(state, index)
-        head = catalog.read_head(self._archive, state.span, [])
+        head = catalog.read_head(self._archive, state.span, problems=[])
+        # A head beyond our own tail was written by someone else.
         if last is None or head > state.tail.number:
             raise ConflictError("another member or span has taken over")
         return last.header.time_us if last.header.end.index == index else 0
@@ -232,4 +261,4 @@ class BaseUploader:
             # The name is unique, so an existing object is from an earlier attempt.
             self._archive.write(name, header, body)
 
-        with_retries(attempt, lambda error: None, lambda: self.is_closing)
+        with_retries(attempt, lambda error: None, is_hurried=lambda: self.is_closing)

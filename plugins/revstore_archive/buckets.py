@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import tempfile
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -72,7 +73,10 @@ class Bucket(ABC):
 
     @abstractmethod
     def objects(self, folder: str, after: str = "") -> list[str]:
-        """Return the sorted names, above ``after``, in a folder without subfolders."""
+        """Return the sorted names of a folder's objects that sort after ``after``.
+
+        The folder must have no subfolders.
+        """
 
     @abstractmethod
     def stat(self, folder: str, paths: Collection[str]) -> dict[str, Stat]:
@@ -88,7 +92,8 @@ class Bucket(ABC):
     def verified_folders(self) -> list[str]:
         """Return the top folders, from a listing that is verified to work. It may write.
 
-        Use it where an empty result would be taken for an empty archive.
+        A proxy's error page can pass for an empty listing. So use this where an empty
+        result would be taken for an empty archive.
         """
         return self.folders("")
 
@@ -104,14 +109,17 @@ def stat_by_pages(
 
     ``page_after(name)`` returns the page of objects that sort after ``name``.
     """
-    wanted, found = sorted(paths, reverse=True), {}
+    wanted = deque(sorted(paths))
+    found = {}
     while wanted:
-        # Start just before the first path that is still wanted.
-        page = page_after(wanted[-1][:-1])
-        # A full page settles the paths up to its end, and a short one settles all.
-        end = max(wanted[-1], *page) if len(page) >= PAGE_NAMES else wanted[0]
-        while wanted and wanted[-1] <= end:
-            if (path := wanted.pop()) in page:
+        # Without its last character, the first path sorts just before itself.
+        page = page_after(wanted[0][:-1])
+        # A path up to ``settled`` is either in the page, or missing. A full page settles
+        # at least the first path, so that the loop ends.
+        is_last_page = len(page) < PAGE_NAMES
+        settled = wanted[-1] if is_last_page else max(wanted[0], *page)
+        while wanted and wanted[0] <= settled:
+            if (path := wanted.popleft()) in page:
                 found[path] = page[path]
     return found
 

@@ -19,7 +19,6 @@ import re
 import secrets
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import NamedTuple
 
 from revstore.interfaces.listener import LogPosition, StateHashes
@@ -41,6 +40,7 @@ from revstore_archive.times import format_time, now_us, parse_time
 _TIMELINE = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8}")
 _SPAN = re.compile(r"[0-9]{6,}")
 _BASE = re.compile(r"[0-9]{20}-(t[0-9]+-)?[0-9a-f]{8}")
+"""See ``new_base_id``. Older IDs lack the time."""
 
 SEGMENTS_PER_HEAD = 30
 """While writes continue, the head is updated once per this many segments."""
@@ -55,6 +55,7 @@ class Tail(NamedTuple):
     header: SegmentHeader
     """The header of that segment or, if it is damaged, of the last intact one."""
     is_intact: bool = True
+    """False if ``header`` is not that of segment ``number``'s own object."""
 
     @property
     def timeline(self) -> str:
@@ -77,15 +78,18 @@ class Span(NamedTuple):
     name: str
     """``TIMELINE/NUMBER``."""
     bases: list[BaseHeader]
-    """The readable ones, oldest first. Without any, see ``_parent_as_base``."""
+    """The readable ones, oldest first, or else possibly a stand-in base."""
     last_number: int
     """The number of the last segment, or -1."""
     last: SegmentHeader | None
     """Its header or, unless ``is_end_intact``, that of the last intact segment."""
     is_end_intact: bool
     problems: list[str]
+    """A message for each damaged object."""
     time_indexes: range = range(sys.maxsize)
-    """The log indexes at which a restore to a time may end (``clock_steps.py``)."""
+    """The log indexes at which a restore to a time may end. If the leader's clock went
+    back, a time can occur twice, and ``clock_steps.py`` narrows this to one occurrence.
+    """
     warning: str = ""
     """Shown after such a restore, if the time occurs more than once."""
 
@@ -95,18 +99,31 @@ class Span(NamedTuple):
 
     @property
     def has_base(self) -> bool:
-        """True if the span has a base backup of its own."""
-        return any(base.id for base in self.bases)
+        """True if the span has a real base backup, and not just a stand-in."""
+        return any(not base.is_stand_in for base in self.bases)
 
     def moments(self) -> list[Moment]:
-        """Return the positions of the bases and of the last segment, oldest first."""
+        """Return the moments of the bases and of the last segment, oldest first.
+
+        These are the ones that the headers show. A replay reaches those in between.
+        """
         moments = [Moment(base.position, base.time_us) for base in self.bases]
-        # A base can be ahead of the segments.
+        # The last segment may end at the newest base, or even before it, and then adds
+        # no later moment.
         if self.last and (
             not moments or self.last.end.index > moments[-1].position.index
         ):
             moments.append(Moment(self.last.end, self.last.time_us))
         return moments
+
+
+class _End(NamedTuple):
+    """The end of a span. The fields are as in ``Tail``, but there may be no segment."""
+
+    number: int
+    """-1 if no segment is known to have been written."""
+    header: SegmentHeader | None
+    is_intact: bool
 
 
 def new_timeline(archive: Archive) -> str:
@@ -115,6 +132,7 @@ def new_timeline(archive: Archive) -> str:
     It does so even if the clock has gone back.
     """
     newest = timeline_names(archive)[-1:]
+    # Names have whole milliseconds, so stay at least one ahead of the newest.
     time_us = max([now_us(), *(start_time_us(name) + 1000 for name in newest)])
     return f"{_stamp(time_us)}Z-{secrets.token_hex(4)}"
 
@@ -132,6 +150,7 @@ def started_before(timeline: str, time_us: int) -> bool:
 
 
 def _stamp(time_us: int) -> str:
+    """Return a time as a timeline's name begins, such as ``20250131T235959.123``."""
     return re.sub("[-:]", "", format_time(time_us))[:-4]
 
 
@@ -161,6 +180,7 @@ def is_empty(archive: Archive) -> bool:
 def next_span(archive: Archive, tail: Tail) -> str | None:
     """Return the name for the span after ``tail``, or None if one has been started."""
     last = span_names(archive, tail.timeline)[-1]
+    # A later folder without an intact segment is no span, but its number is used up.
     if last != tail.span and read_tail(archive, last) is not None:
         return None
     return span_name(tail.timeline, int(last.partition("/")[2]) + 1)
@@ -188,15 +208,15 @@ def part_names(archive: Archive, span: str, base_id: str) -> list[str]:
 
 def read_bases(archive: Archive, span: str, problems: list[str]) -> list[BaseHeader]:
     """Return a span's bases, oldest first; add the damaged ones to ``problems``."""
-    bases, found = [], []
+    bases, damaged = [], []
     for base_id in base_ids(archive, span):
         try:
             bases.append(archive.header(f"{span}/bases/{base_id}", BaseHeader))
         except DamagedObjectError as exc:
             if base_id not in base_ids(archive, span):  # It has just expired.
                 return read_bases(archive, span, problems)
-            found.append(str(exc))
-    problems += found
+            damaged.append(str(exc))
+    problems += damaged
     return bases
 
 
@@ -210,7 +230,8 @@ def has_expired(archive: Archive, span: str, base: BaseHeader) -> bool:
 
     If so, a missing part or segment is no sign of damage.
     """
-    if not base.id:  # The parent's state only stands in until there is a base.
+    # A stand-in needs the span's first segments, which can expire once it has a base.
+    if base.is_stand_in:
         return bool(read_bases(archive, span, []))
     return archive.bucket.get(f"{span}/bases/{base.id}") is None
 
@@ -227,14 +248,15 @@ def read_head(archive: Archive, span: str, problems: list[str]) -> int:
 
 
 def write_mark(archive: Archive, span: str, number: int) -> None:
-    """Do the job of the head without overwriting anything."""
+    """Record a recent segment's number, as the head does, but under a new name."""
     archive.write(f"{span}/marked", Head(number))
     archive.write(f"{span}/marks/{numbered(number)}", Head(number))
 
 
 def read_marks(archive: Archive, span: str) -> list[int]:
     """Return the numbers of a span's marks, in order."""
-    # Most spans have none, and a GET is cheaper than a listing.
+    # Most spans have none. ``marked`` shows that with a GET, which is cheaper than a
+    # listing.
     if archive.bucket.get(f"{span}/marked") is None:
         return []
     names = archive.bucket.objects(f"{span}/marks")
@@ -257,6 +279,7 @@ def has_vanished(archive: Archive, tail: Tail) -> bool:
     bucket, span = archive.bucket, tail.span
     if bucket.is_remote or bucket.stat(span, [single(tail.number).path]):
         return False
+    # The tail alone may have been merged or lost, so look for any other segment.
     return not bucket.objects(f"{span}/log")
 
 
@@ -287,64 +310,86 @@ def read_timeline(archive: Archive, timeline: str) -> list[Span]:
 
 
 def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
-    """Return a stand-in base, with an empty ID, if a span can do without a real one.
+    """Return a stand-in for a span's missing base, or [] if there can be none.
 
-    A timeline that starts with an empty store, or with a state restored from this
-    archive (``Origin.parent``), can be replayed from there before its first base is
-    complete.
+    A timeline's first base is a copy of the state that its store began with, its
+    *parent*. That may be an empty store, or a moment of an older timeline in this
+    archive. A restore can rebuild either, so it need not wait for that base's upload.
     """
-    if span != span_name(span.partition("/")[0], 1):
+    timeline = span.partition("/")[0]
+    if span != span_name(timeline, 1):  # A later span begins after a gap.
         return []
-    with suppress(DamagedObjectError):
+    try:
+        # Segment 0 has no entries. It records the position at which the span begins.
         start = archive.header(f"{span}/{single(0).path}", SegmentHeader)
-        parent = start.origin.parent
-        if parent and (parent.is_start or parent.bumped_to):
-            unknown = StateHashes(start.end.revision, 0, 0)
-            return [BaseHeader("", start.end, start.time_us, 1, 0, 0, 0, unknown)]
-    return []
+    except DamagedObjectError:
+        return []
+    parent = start.origin.parent
+    # The store may have taken writes between its restore and the timeline's start.
+    begins_with_parent = parent is not None and (parent.is_start or parent.bumped_to)
+    if not begins_with_parent:
+        return []
+    stand_in = BaseHeader(
+        id="",
+        position=start.end,
+        time_us=start.time_us,
+        first_segment=1,
+        logged_bytes=0,
+        size_bytes=0,
+        parts=0,
+        hashes=StateHashes(start.end.revision, kv=0, system=0),
+    )
+    return [stand_in]
 
 
-def _find_last(
-    archive: Archive, span: str, problems: list[str]
-) -> tuple[int, SegmentHeader | None, bool]:
-    """Return the last segment's number, the last intact header, and ``is_intact``."""
+def _find_last(archive: Archive, span: str, problems: list[str]) -> _End:
+    """Return the end of a span."""
     earlier: list[str] = []
     # A merge or an expiry can delete an object under us, so repeat until two attempts
     # find the same problems.
     while True:
         found: list[str] = []
-        result = _look_for_last(archive, span, found)
+        end = _look_for_last(archive, span, found)
         if not found or found == earlier:
             problems += found
-            return result
+            return end
         earlier = found
 
 
-def _look_for_last(
-    archive: Archive, span: str, problems: list[str]
-) -> tuple[int, SegmentHeader | None, bool]:
+def _look_for_last(archive: Archive, span: str, problems: list[str]) -> _End:
     """Make one attempt for ``_find_last``."""
+    last = _last_number(archive, span, problems)
+    if last < 0:
+        return _End(last, None, is_intact=False)
+    if header := _read_header(archive, span, single(last), problems):
+        return _End(last, header, is_intact=True)
+    # The last segment is damaged or lost. Fall back on the others, newest first.
+    files = {file for file in list_segment_files(archive, span) if file.last <= last}
+    for file in sorted(files - {single(last)}, key=lambda each: each.last)[::-1]:
+        if header := _read_header(archive, span, file, problems):
+            return _End(last, header, is_intact=False)
+    return _End(last, None, is_intact=False)
+
+
+def _last_number(archive: Archive, span: str, problems: list[str]) -> int:
+    """Return the number of the last segment that was written, even if lost, or -1."""
     head = max([read_head(archive, span, problems), *read_marks(archive, span)])
-    last = max(
-        [head, *(file.last for file in list_segment_files(archive, span, head + 1))]
-    )
+    after_head = list_segment_files(archive, span, head + 1)
+    last = max([head, *(file.last for file in after_head)])
     # Confirm the end with a GET. A proxy's error page can pass for an empty listing,
     # but not for "not found".
     for _ in range(SEGMENTS_PER_HEAD):
         if archive.bucket.get(f"{span}/{single(last + 1).path}") is None:
             break
         last += 1
-    files: list[SegmentFile] = [single(last)] if last >= 0 else []
-    while files:
-        file = files.pop()
-        try:
-            header = archive.header(f"{span}/{file.path}", SegmentHeader)
-            return last, header, file == single(last)
-        except DamagedObjectError as exc:
-            problems.append(str(exc))
-            if file == single(last):  # Fall back on the earlier ones, newest first.
-                earlier = (
-                    p for p in list_segment_files(archive, span) if p.last <= last
-                )
-                files = sorted({*earlier} - {file}, key=lambda each: each.last)
-    return last, None, False
+    return last
+
+
+def _read_header(
+    archive: Archive, span: str, file: SegmentFile, problems: list[str]
+) -> SegmentHeader | None:
+    try:
+        return archive.header(f"{span}/{file.path}", SegmentHeader)
+    except DamagedObjectError as exc:
+        problems.append(str(exc))
+        return None

@@ -3,8 +3,8 @@
 The *chain* is the newest base backup of a *span* (a series of uploads without a gap)
 and the *segments* of log entries after it. If one of its objects is lost, so is
 everything later. Reading all of them at every check would cost too much. So a check
-lists them, and reads only some: first those that look wrong, then those that were read
-longest ago.
+lists them, and reads only some: first those that the listing shows to be missing or
+rewritten, then those that were read longest ago.
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ class Chain:
         self.span = span
         self.base = base
         self.merged = list_merged(archive, span, base.first_segment)
+        """The files that each hold several segments, as of the last listing."""
         self.sizes: dict[str, int] = {}
-        """Lower bounds for the uncompressed sizes, by path, for ``merging.py``."""
+        """Lower bounds for the objects' uncompressed sizes, by path. The check does not
+        need them, but its listing supplies them for ``merging.py``.
+        """
         self._versions: dict[str, str] = {}
         """Each object's ``Stat.version`` when it was first listed, or last read."""
         self._last_read: dict[str, int] = {}
@@ -58,14 +61,16 @@ class Chain:
         archive, base = self.archive, self.base
         archive.header(f"{self.span}/bases/{base.id}", BaseHeader)
         parts = [f"parts/{base.id}/{numbered(n)}" for n in range(base.parts)]
-        # All parts have the same key, so reading one of them early tests it. Segments
-        # may each have another, because leaders change.
+        # Objects that were never read are read in this order, which finds a missing
+        # encryption key early. One part tests the key of the whole base, whereas each
+        # segment may be from another leader, with another key.
         paths = [*parts[:1], *(file.path for file in self.files(last)), *parts[1:]]
         listed = archive.bucket.stat(self.span, paths)
         self._remember(paths, listed)
         self._checks += 1
 
         def priority(path: str) -> tuple[bool, int]:
+            """Sort missing and rewritten objects first, then by their last read."""
             is_unchanged = (
                 path in listed and listed[path].version == self._versions[path]
             )

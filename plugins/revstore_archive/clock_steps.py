@@ -3,8 +3,8 @@
 Entries are stored with the times that the leader's clock showed. Forcing them to
 increase would let one wrong date spoil all later ones. So the writer records each
 *step* back (``order_times``). Between two steps, times only increase; that stretch is a
-*pass*. A time can occur in several passes, and a restore first picks one
-(``resolve_time``).
+*pass*. If the clock is set back from 10:30 to 10:00, then 10:15 occurs in two passes,
+and a restore to that time first picks one of them (``resolve_time``).
 
 A *timeline* is one store's history in the archive, and a *span* is a part of it without
 gaps, with *base backups* from which a restore can start.
@@ -20,7 +20,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from revstore_archive.catalog import Span
-from revstore_archive.headers import ClockStep, SegmentHeader
+from revstore_archive.headers import BaseHeader, ClockStep, SegmentHeader
 from revstore_archive.times import format_time, now_us
 
 SKEW_MAX_US = 1_000_000
@@ -54,9 +54,12 @@ def order_times(
             ordered[offset] = last_us
         else:
             # Estimate what the clock showed just before it was set back: the last
-            # entry's time, plus the idle time since the previous segment.
-            idle_us = 1 if offset else max(elapsed_us - previous.elapsed_us, 1)
-            steps += (ClockStep(first_index + offset, last_us + idle_us, time_us),)
+            # entry's time, plus the time for which the store was then idle. That is
+            # known only between two segments. Add at least 1, because a pass ends
+            # before ``from_us``, and must include its last entry.
+            idle_us = max(elapsed_us - previous.elapsed_us, 1) if offset == 0 else 1
+            from_us = last_us + idle_us
+            steps += (ClockStep(first_index + offset, from_us, to_us=time_us),)
             last_us = time_us
     return ordered, steps[-STEPS_MAX:]
 
@@ -70,6 +73,7 @@ def resolve_time(spans: list[Span], time_us: int) -> list[Span]:
 def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     """Choose the pass for the spans of one timeline, and warn if there are several."""
     steps = next((span.last.clock_steps for span in spans[::-1] if span.last), ())
+    # Only the passes that have the time.
     passes = [
         _Pass(narrowed, end)
         for start, end in pairwise([None, *steps, None])
@@ -80,11 +84,13 @@ def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     now = now_us()
 
     def ran_ahead(each: _Pass) -> bool:
+        """Return whether a pass reached the future, and the wanted time is past."""
         return each.end is not None and time_us <= now < each.end.from_us
 
-    # Prefer the first pass, which has no write from after the time. But skip a pass that
-    # reached a time that is still in the future: its clock was wrong, and a restore from
-    # it would omit every write since the correction.
+    # Prefer the first pass, which has no write from after the time. But suppose that the
+    # clock jumped to next year on Monday, and was corrected an hour later. The first
+    # pass then covers Tuesday too, although it has none of the writes since the
+    # correction. So skip such a pass.
     chosen = next((each for each in passes if not ran_ahead(each)), passes[-1])
     step = passes[0].end
     assert step is not None
@@ -106,26 +112,33 @@ def _between(
     """
     if start and time_us < start.to_us:
         return []
-    first_index = start.index if start else 0
-    end_index = end.index if end else sys.maxsize
+    indexes = range(start.index if start else 0, end.index if end else sys.maxsize)
     narrowed = []
     for span in spans:
-        # A base from an earlier pass can be replayed into this one. Its time may look
-        # later, so it counts as taken at the step.
         bases = [
-            replace(base, time_us=min(base.time_us, start.to_us))
-            if start and base.position.index < first_index
-            else base
+            _seen_from_pass(base, start)
             for base in span.bases
-            if base.position.index < end_index
+            if base.position.index < indexes.stop
         ]
+        # A span without such a base is of no use to this pass. The last pass keeps it
+        # anyway, so that a restore can report that its base is missing.
         if bases or end is None:
-            narrowed.append(
-                span._replace(bases=bases, time_indexes=range(first_index, end_index))
-            )
-    times_us = [base.time_us for span in narrowed for base in span.bases]
+            narrowed.append(span._replace(bases=bases, time_indexes=indexes))
+    base_times_us = [base.time_us for span in narrowed for base in span.bases]
     # The clock may have been set back before it reached the time. ``from_us`` is only
     # an estimate, so a base with a later time overrides it.
-    if end and time_us > max([end.from_us - 1, *times_us]):
+    if end and time_us > max([end.from_us - 1, *base_times_us]):
         return []
-    return narrowed if any(each <= time_us for each in times_us) else []
+    has_earlier_base = any(each <= time_us for each in base_times_us)
+    return narrowed if has_earlier_base else []
+
+
+def _seen_from_pass(base: BaseHeader, start: ClockStep | None) -> BaseHeader:
+    """Return a base with the time that it counts as in the pass after ``start``.
+
+    A base from 10:20 precedes a step from 10:30 to 10:00, so it can be replayed to the
+    second 10:15. It would look too new for that, so it counts as taken at 10:00.
+    """
+    if start and base.position.index < start.index:
+        return replace(base, time_us=min(base.time_us, start.to_us))
+    return base

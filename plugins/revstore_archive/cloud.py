@@ -65,6 +65,7 @@ class CloudBucket(Bucket):
         self._scheme = url.scheme
         self._settings = settings = read_settings(url)
         self._stores: dict[tuple[Any, float, bool], Any] = {}
+        """obstore's clients, which it calls stores, by the arguments of ``_open``."""
         self._upload_rate: float = UPLOAD_BYTES_PER_S
         self._has_checksums = settings.has_checksums
         """True if uploads carry a checksum. S3's Object Lock requires one, but some
@@ -76,8 +77,8 @@ class CloudBucket(Bucket):
                 config=settings.config,
                 credential_provider=settings.credentials,
             )
-            # Creating a client checks its settings. That makes no request, so the
-            # ordinary module will do, even after a fork.
+            # Create a client now, to check the settings. That makes no request, so it
+            # needs no ``load_obstore``, even after a fork.
             self._open(imported, SILENCE_S)
         except BaseException as exc:
             kinds = (imported.exceptions.BaseError, ValueError, KeyError)
@@ -89,17 +90,25 @@ class CloudBucket(Bucket):
         load_obstore()
 
     def _open(self, obstore: Any, silence_s: float, has_checksums: bool = False) -> Any:
-        """Return a cached client. Each has a fixed timeout, so there are several."""
+        """Return a cached client. Each has a fixed timeout, so there are several.
+
+        ``obstore`` is the module to create it with (``cloud_library.py``).
+        """
         key = obstore, silence_s, has_checksums
         if key not in self._stores:
             location, settings = self._location, self._settings
-            client, silence = settings.client, timedelta(seconds=silence_s)
-            timeouts = {"timeout": NO_TIMEOUT, "read_timeout": silence}
+            silence = timedelta(seconds=silence_s)
+            options = settings.client
+            # Limit the silence, not the whole request, unless the URL sets a timeout.
+            if "timeout" not in options:
+                options = {"timeout": NO_TIMEOUT, "read_timeout": silence} | options
             defaults = CHECKSUM if has_checksums else {}
-            self._stores[key] = getattr(obstore.store, type(location).__name__)(
+            # Such as S3Store. ``location`` may be from another copy of the module.
+            store_class = getattr(obstore.store, type(location).__name__)
+            self._stores[key] = store_class(
                 prefix=location.prefix,
                 config=defaults | location.config | settings.overrides,
-                client_options=client if "timeout" in client else timeouts | client,
+                client_options=options,
                 retry_config={"max_retries": RETRIES, "retry_timeout": silence},
                 credential_provider=settings.credentials,
             )
@@ -117,7 +126,7 @@ class CloudBucket(Bucket):
                     response = obstore.get(store, name, options=options)
                     chunks.extend(map(bytes, response.stream(min_chunk_size=1)))
                     return b"".join(chunks)
-                return None  # The object is missing.
+                return None  # Reached only through ``_suppress_missing``.
             except TransientError:
                 if sum(map(len, chunks)) == size:  # This attempt made no progress.
                     raise
@@ -125,15 +134,19 @@ class CloudBucket(Bucket):
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
         """Upload an object, with a timeout that fits its size and the link's speed."""
         silence_s, started_at = SILENCE_S, native.monotonic()
+        # The server is silent until it has all the data, and then needs time to respond.
+        needed_s = len(data) / self._upload_rate + SILENCE_S / 2
         # Round up by doubling, because each distinct timeout needs its own client.
-        while silence_s < SILENCE_S / 2 + len(data) / self._upload_rate:
+        while silence_s < needed_s:
             silence_s *= 2
         try:
             is_written = self._put(silence_s, name, data, replace)
         except TransientError:
-            # The timeout of a small object says nothing about the speed of the link.
+            # A small object would have got through even at the lowest rate, so its
+            # timeout says nothing about the speed of the link.
             is_large = len(data) > SILENCE_S * UPLOAD_BYTES_PER_S_MIN
-            if is_large and native.monotonic() - started_at >= silence_s:
+            has_timed_out = native.monotonic() - started_at >= silence_s
+            if is_large and has_timed_out:
                 self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
             raise
         # After a success, raise the assumed rate again, to half of the measured one.
@@ -161,15 +174,18 @@ class CloudBucket(Bucket):
             try:
                 return send(obstore, has_checksums)
             except obstore.exceptions.BaseError as exc:
-                if has_checksums or self._scheme != "s3" or status_of(exc) != 400:
+                may_want_checksum = self._scheme == "s3" and status_of(exc) == 400
+                if has_checksums or not may_want_checksum:
                     raise
-                refusal = exc
-            # Servers word their demand for a checksum differently, so try one.
+                first_error = exc
+            # Servers word their demand for a checksum differently, so just try one.
             try:
                 is_written = send(obstore, has_checksums=True)
             except obstore.exceptions.BaseError as exc:
-                # If the server rejects checksums, only its first error has the reason.
-                raise (refusal if CHECKSUM_HEADER in summary(exc) else exc) from None
+                # If the server objects to the checksum itself, the guess was wrong, and
+                # the first error has the real reason.
+                is_wrong_guess = CHECKSUM_HEADER in summary(exc)
+                raise (first_error if is_wrong_guess else exc) from None
             self._has_checksums = True
             return is_written
 
@@ -206,6 +222,7 @@ class CloudBucket(Bucket):
             return stat_by_pages(lambda at: next(self._pages(folder, at), {}), paths)
 
     def _pages(self, folder: str, after: str) -> Iterator[dict[str, Stat]]:
+        """Yield the pages of a listing, with paths relative to the folder."""
         offset = f"{folder}/{after}" if after else None
         obstore = load_obstore()
         store = self._open(obstore, SILENCE_S)
@@ -229,8 +246,8 @@ class CloudBucket(Bucket):
         """Yield this process's obstore, and turn its errors into ours."""
         obstore = load_obstore()
         if self._settings.credentials is not None:
-            # Fetch the token here: inside obstore, a transient error would lose its
-            # type.
+            # obstore would call this itself, but turn a TransientError from it into one
+            # of its own. So refresh the token here, and obstore gets the cached one.
             self._settings.credentials()
         try:
             yield obstore

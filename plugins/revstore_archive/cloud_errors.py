@@ -13,10 +13,13 @@ from revstore.errors import StorageError
 from revstore_archive.buckets import TransientError
 
 _STATUS = re.compile(r"status code: ((\d{3})[\w ]*)")
-_TRANSIENT_RESPONSE = re.compile(r"^(40[89]|4[29]9|5(?!01|05))|<Code>RequestTimeout<")
-"""Timeouts, conflicts, throttling, and server errors other than "not supported"."""
+"""The groups are as in "503 Service Unavailable" and "503"."""
+_TRANSIENT_RESPONSE = re.compile(r"^(408|409|429|499|5(?!01|05))|<Code>RequestTimeout<")
+"""Timeouts, conflicts, throttling, and any 5xx but 501 and 505 ("not supported")."""
 _LASTING_CONFLICT = re.compile(r"BlobArchived|BlobImmutable")
 """Azure's codes for a 409 that no retry will cure."""
+_BAD_CERTIFICATE = re.compile(r"InvalidCertificate\( (?:Other\( OtherError\( )?(\w+)")
+"""The group is the reason, such as "UnknownIssuer"."""
 _AZURE_CODE = re.compile(r"<Code>(\w+)<")
 
 
@@ -29,20 +32,17 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
     details = " ".join(str(exc).split())
     if status := _STATUS.search(details):
         response = details[status.start(1) :]
-        if _TRANSIENT_RESPONSE.search(response) and not _LASTING_CONFLICT.search(
-            response
-        ):
+        is_lasting = _LASTING_CONFLICT.search(response)
+        if _TRANSIENT_RESPONSE.search(response) and not is_lasting:
             cause = f"the server responds {status[1].strip()}"
             return TransientError(text, cause, is_response=True)
         return StorageError(text)
-    if found := re.search(
-        r"InvalidCertificate\( (?:Other\( OtherError\( )?(\w+)", details
-    ):
+    if found := _BAD_CERTIFICATE.search(details):
         return StorageError(
             f"{text}: the server's certificate is not trusted ({found[1]}); for a private "
             "CA, add ca_file=FILE to the URL's settings"
         )
-    if "InvalidContentType" in details:
+    if "InvalidContentType" in details:  # The response is not a TLS record.
         return StorageError(f"{text}: the server does not use TLS; try http://")
     if "invalid list response" in details.lower():
         return TransientError(
@@ -50,13 +50,22 @@ def explain(action: str, url: str, exc: BaseException) -> StorageError:
         )
     if "HTTP error" not in details:
         return StorageError(text)
-    # The connection has failed. The innermost cause comes last in the dump.
-    reasons = re.findall(
+    cause = _connection_failure(details)
+    return TransientError(f"{text}: {cause}", cause, is_response=False)
+
+
+def _connection_failure(details: str) -> str:
+    """Return a few words on why a connection has failed."""
+    if "TimedOut" in details:
+        return "the server did not respond in time"
+    # Each cause is either a quoted message or a bare name. The innermost comes last.
+    causes = re.findall(
         r'(?:message|error): "([^"]+)"|(Incomplete\w+|AlertReceived)', details
     )
-    cause = "".join(reasons[-1]) if reasons else "the connection has failed"
-    cause = "the server did not respond in time" if "TimedOut" in details else cause
-    return TransientError(f"{text}: {cause}", cause, is_response=False)
+    if not causes:
+        return "the connection has failed"
+    message, name = causes[-1]
+    return str(message or name)
 
 
 def status_of(exc: BaseException) -> int:
@@ -71,7 +80,7 @@ def is_taken(scheme: str, exc: BaseException) -> bool:
     obstore raises it for every status 409, which has other meanings too.
     """
     if status_of(exc) != 409:
-        return True
+        return True  # The usual response is 412, Precondition Failed.
     # On S3 and Google, a 409 only means a concurrent request. On Azure, it means that
     # the blob exists, unless the code is about the container.
     code = _AZURE_CODE.search(str(exc))

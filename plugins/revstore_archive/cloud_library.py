@@ -29,8 +29,10 @@ ADVICE = (
     "archive only after the fork"
 )
 
-_is_foreign = "obstore" in sys.modules
-"""True if the application imported obstore first, perhaps before a fork."""
+_was_imported_before = "obstore" in sys.modules
+"""True if the application imported obstore before this module did. The process may have
+forked in between, which ``_importer_pid`` would not show.
+"""
 imported: Any = import_module("obstore")
 """The ordinary module. It can check settings, but requests need ``load_obstore``."""
 from_url = imported.store.from_url
@@ -39,8 +41,10 @@ _submodules = {
     for name, module in list(sys.modules.items())
     if name.startswith("obstore.")
 }
+"""The ordinary module's entries in ``sys.modules``, which loading a copy overwrites."""
 _importer_pid = os.getpid()
 _by_pid: dict[int, Any] = {}
+"""The obstore of this process, and those of the ancestors that it was forked from."""
 
 
 def load_obstore() -> Any:
@@ -57,7 +61,7 @@ def load_obstore() -> Any:
 
 def _choose(is_forked: bool) -> Any:
     """Return the ordinary module if it is known to work here, and otherwise a copy."""
-    if not is_forked and not _is_foreign:
+    if not is_forked and not _was_imported_before:
         return imported
     try:
         return _load_copy()
@@ -85,8 +89,8 @@ def _memory_file() -> tuple[IO[bytes], str]:
     if not hasattr(os, "memfd_create"):  # As in conda-forge's builds.
         raise OSError("no memfd_create")
     handle = os.memfd_create("obstore")
-    # The loader recognizes a library by its path, and a parent process may have used
-    # this descriptor number. Each "./" makes the path differ from theirs.
+    # The loader recognizes a library by its path. If an ancestor has loaded its copy as
+    # /proc/self/fd/5 too, we would get that one. So add a "./" for each ancestor.
     return open(handle, "wb"), f"/proc/self/fd/{'./' * len(_by_pid)}{handle}"
 
 

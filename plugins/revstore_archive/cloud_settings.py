@@ -67,8 +67,11 @@ _CLIENT_SETTINGS = (
 
 class Settings(NamedTuple):
     config: dict[str, str]
+    """The settings of the bucket, such as its region and endpoint."""
     overrides: dict[str, str]
-    """Settings that obstore accepts only in a constructor, and in upper case."""
+    """Values that replace environment variables, under those variables' names. obstore
+    accepts such a name in a client's constructor, but not in ``from_url``.
+    """
     client: dict[str, Any]
     """The options of the HTTP client."""
     credentials: Callable[[], dict[str, Any]] | None
@@ -87,15 +90,18 @@ def check_exact(url: SplitUrl, text: str) -> None:
     """
     problem = ""
     bucket, *folders = unquote(url.location).rstrip("/").split("/")
-    names = re.findall(r"([^&=]+)[^&]*", text.partition("?")[2])
+    query = text.partition("?")[2]
+    names = re.findall(r"([^&=]+)[^&]*", query)
     twice = [name for name, count in Counter(map(_name, names)).items() if count > 1]
     if re.search(r"[#\\\x00-\x1f\x7f]", url.location):
         problem = "its path has a #, a backslash or a control character"
     elif {"", ".", ".."} & set(folders):
         problem = "its path has an empty part, '.' or '..'"
+    # As in s3://KEY:SE@CR/ET@BUCKET, where either @ could end the secret.
     elif re.match(r"(?>[^?]*?://)[^?@]*@[^?/]*/[^?@]*@", text):
         problem = "it has a second @; write that as %40"
-    elif re.search(r"(?<!=)\?|#", text.partition("?")[2]):
+    # A value may begin with a ?, as Azure's SAS tokens do.
+    elif re.search(r"(?<!=)\?|#", query):
         problem = "its settings have a ? or a #; separate them with &"
     elif not all(re.fullmatch(r"\w+", name) for name in names):
         problem = "its settings are not written as NAME=VALUE"
@@ -110,6 +116,32 @@ def check_exact(url: SplitUrl, text: str) -> None:
 def read_settings(url: SplitUrl) -> Settings:
     """Return the settings for a URL. Raises: ConfigError, PluginError."""
     scheme = url.scheme
+    config = _read_config(url)
+    _check_headers(scheme, config)
+    client = _pop_client_options(scheme, config)
+    endpoint = _set_endpoint(scheme, config)
+    # obstore refuses plain HTTP by default, but an http:// address asks for it. That can
+    # also be in another setting, such as the endpoint of a token service.
+    has_http = any(each.startswith("http://") for each in (endpoint, *config.values()))
+    client.setdefault("allow_http", has_http)
+    overrides = {}
+    # obstore prefers this variable to the ``endpoint`` setting.
+    if scheme == "s3" and S3_ENDPOINT in os.environ:
+        overrides[S3_ENDPOINT] = endpoint
+    credentials: Callable[[], dict[str, Any]] | None = None
+    if in_url := _credentials(scheme, config):
+        # A variable could otherwise turn off signing, and the credentials with it.
+        config.setdefault("skip_signature", "false")
+        credentials = in_url.copy  # A provider that always returns the same ones.
+    elif scheme == "gs":
+        credentials = find_tokens(config)
+    has_checksums = scheme == "s3" and is_amazon(endpoint)
+    return Settings(config, overrides, client, credentials, has_checksums)
+
+
+def _read_config(url: SplitUrl) -> dict[str, str]:
+    """Return a URL's settings, user and password, under their canonical names."""
+    scheme = url.scheme
     config = {_name(name): value for name, value in url.query.items()}
     if scheme == "s3" and "token" in config:
         config["session_token"] = config.pop("token")
@@ -117,30 +149,21 @@ def read_settings(url: SplitUrl) -> Settings:
         if scheme not in USER_KEYS:
             raise ConfigError(f"{scheme}:// URLs take no user and password")
         config.update(zip(USER_KEYS[scheme], (url.user, url.password), strict=True))
-    config.pop("bucket", None)
-    _check_headers(scheme, config)
+    config.pop("bucket", None)  # ``check_exact`` has compared it with the URL's own.
+    return config
+
+
+def _pop_client_options(scheme: str, config: dict[str, str]) -> dict[str, Any]:
+    """Take the options of the HTTP client out of ``config``, and return them."""
     client: dict[str, Any] = {
-        n: config.pop(n) for n in set(_CLIENT_SETTINGS.split()) & set(config)
+        name: config.pop(name) for name in set(_CLIENT_SETTINGS.split()) & set(config)
     }
     ca_file = config.pop("ca_file", None)
     if ca_file is None and scheme == "s3" and "root_certificate" not in client:
         ca_file = os.environ.get("AWS_CA_BUNDLE")
     if ca_file:
         client["root_certificate"] = read_text(absolute_path(ca_file))
-    # obstore refuses plain HTTP by default, but an http:// address asks for it.
-    endpoints = [_set_endpoint(scheme, config), *config.values()]
-    client.setdefault("allow_http", any(e.startswith("http://") for e in endpoints))
-    # obstore prefers this variable to the ``endpoint`` setting.
-    is_overridden = scheme == "s3" and S3_ENDPOINT in os.environ
-    overrides = {S3_ENDPOINT: endpoints[0]} if is_overridden else {}
-    credentials: Callable[[], dict[str, Any]] | None = None
-    if fixed := _credentials(scheme, config):
-        config.setdefault("skip_signature", "false")
-        credentials = fixed.copy
-    elif scheme == "gs":
-        credentials = find_tokens(config)
-    has_checksums = scheme == "s3" and is_amazon(endpoints[0])
-    return Settings(config, overrides, client, credentials, has_checksums)
+    return client
 
 
 def is_amazon(endpoint: str) -> bool:
@@ -186,23 +209,24 @@ def _set_endpoint(scheme: str, config: dict[str, str]) -> str:
         )
     config["base_url" if scheme == "gs" else "endpoint"] = endpoint
     if scheme == "az" and source == "endpoint":
+        # A variable could otherwise send the requests to Azure's emulator instead.
         config.setdefault("use_emulator", "false")
     return endpoint
 
 
 def _is_http_url(text: str) -> bool:
     try:
-        has_port = urlsplit(text).port != 0
+        port = urlsplit(text).port  # None if there is none.
     except ValueError:
         return False
-    return has_port and bool(
-        re.fullmatch(r"https?://[\w.:@%\[\]-]+(/[!-~]*)?", text, re.A)
-    )
+    pattern = r"https?://[\w.:@%\[\]-]+(/[!-~]*)?"
+    return port != 0 and bool(re.fullmatch(pattern, text, re.ASCII))
 
 
 def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
-    """Return the URL's credentials in the form of obstore's providers."""
+    """Return the URL's keys or token as an obstore provider would, or None."""
     found: dict[str, Any] = {}
+    # obstore loads a Google account itself, but would prefer the variable below to it.
     has_account = any(re.match("service_account|application_cred", n) for n in config)
     if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
         found = {name: config[name] for name in USER_KEYS[scheme]}

@@ -20,7 +20,7 @@ from click.decorators import pass_meta_key
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.command import TOOLS_KEY, CommandTools
 from revstore.interfaces.plugin_tools import format_seconds, split_url, sync_file
-from revstore_archive.catalog import Moment
+from revstore_archive.catalog import Moment, Span
 from revstore_archive.deployment_choice import deployment_warnings
 from revstore_archive.deployments import deployments_of
 from revstore_archive.inspection import Range, list_ranges, verify_span
@@ -118,11 +118,13 @@ def _cells(moment: Moment) -> tuple[int, str]:
 def _gaps(ranges: list[Range]) -> Iterator[str]:
     """Yield a line for each period between two ranges of one store."""
     for before, after in pairwise(ranges):
-        # A cluster starts a new timeline after a long outage, so a gap can also lie
-        # between two. Its log index then goes on, whereas a restored store starts
-        # again.
-        is_later = after.first.position.index > before.last.position.index
-        is_same_store = before.family and before.family == after.family and is_later
+        # A gap usually lies within a timeline. But if the leader changes during a long
+        # outage, the new one may not recognize the timeline, and starts another in the
+        # same family. A restored store does that too, without a gap. The log index
+        # tells them apart: it goes on in the first case, and starts again in the second.
+        is_same_family = before.family and before.family == after.family
+        has_log_gone_on = after.first.position.index > before.last.position.index
+        is_same_store = is_same_family and has_log_gone_on
         if before.timeline == after.timeline or is_same_store:
             yield f"gap in {after.timeline}: between {before.last} and {after.first}"
 
@@ -152,10 +154,7 @@ def verify(
         for span in spans:
             if not span.has_base:
                 text = f"{source.url}/{span.name} has no complete base backup"
-                # That is only an error in a timeline's last span. An earlier one was
-                # abandoned before its base was complete, and is just part of a gap.
-                is_last = [s for s in spans if s.timeline == span.timeline][-1] is span
-                if is_last and not span.bases:
+                if _needs_base(span, spans):
                     problems.append(text)
                 else:
                     tools.warn(text)
@@ -172,6 +171,17 @@ def verify(
     if problems:
         raise CorruptionError("\n".join([*dict.fromkeys(problems), newest]))
     click.echo(f"{source.url} is intact; {newest}")
+
+
+def _needs_base(span: Span, spans: list[Span]) -> bool:
+    """Return whether it is an error that a span has no base backup of its own."""
+    # It can be restored without one, from the state that its store began with.
+    if any(base.is_stand_in for base in span.bases):
+        return False
+    # If another span follows, this one was abandoned before its base was complete, and
+    # is just part of a gap.
+    same_timeline = [each for each in spans if each.timeline == span.timeline]
+    return span is same_timeline[-1]
 
 
 @archive.command()

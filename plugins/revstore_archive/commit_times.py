@@ -28,13 +28,17 @@ FILE = "archive.times"
 SPARE_RECORDS = 10_000
 """The file is rewritten once it has twice the records that it needs, plus this many."""
 
+_UNKNOWN_TERM = 0
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
 
 
 class TimeRecord(NamedTuple):
-    """Consecutive entries with one time. The term and revision are the last one's."""
+    """The entries ``first`` to ``last``, which have one time.
+
+    The term and revision are the last one's.
+    """
 
     first: int
     last: int
@@ -60,40 +64,36 @@ class CommitTimes:
         self._saved_index = self._records[-1].last if self._records else 0
 
     def restore_times(self, batch: CommittedBatch) -> Iterator[CommittedBatch]:
-        """Yield a batch, with the times that an earlier process has saved.
+        """Yield a batch in parts, with the times that an earlier process has saved.
 
-        A batch that was read from the log lacks both times and revisions. A batch holds
-        only its last entry's revision, so this yields one part for each record.
+        After a restart, entries come from the log again, without their times and
+        revisions. The records supply both. A batch has room only for its last entry's
+        revision, so each record becomes a part of its own.
         """
         records, entries = self._records, batch.entries
-        done = 0
         first = batch.end.index + 1 - len(entries)
         if records and first > records[-1].last:
             records.clear()  # The member is past all that the earlier process saw.
-        position = bisect_left(records, first, key=lambda record: record.last)
-        while done < len(entries) and position < len(records):
-            record = records[position]
-            if record.first > first + done:
-                # These entries have no record. The next time is an upper bound for
-                # them, so they are late. Their term is unknown too, which 0 stands for.
-                record = TimeRecord(
-                    0, record.first - 1, 0, UNKNOWN_REVISION, record.time_us, True
-                )
-            else:
-                position += 1
+        done = 0
+        for record in _records_from(records, first):
             part = entries[done : record.last + 1 - first]
+            if not part:
+                break  # The batch has ended.
             last, revision = part[-1], UNKNOWN_REVISION
-            if last.index == record.last and record.term:
+            # The batch may end before the record does, whose term and revision are then
+            # those of a later entry.
+            if last.index == record.last and record.term != _UNKNOWN_TERM:
                 if last.term != record.term:
                     break  # The records are from another log.
                 revision = record.revision
-            if last.index == batch.end.index:
-                revision = batch.end.revision or revision
+            if last.index == batch.end.index and batch.end.revision != UNKNOWN_REVISION:
+                revision = batch.end.revision
             end = LogPosition(last.index, last.term, revision)
             times_us = [record.time_us] * len(part)
-            late_count = len(part) * record.is_late
+            late_count = len(part) if record.is_late else 0
             yield CommittedBatch(part, times_us, end, late_count)
             done += len(part)
+        # The remaining entries keep the times that they came with.
         if not done:
             yield batch
         elif done < len(entries):
@@ -135,6 +135,25 @@ class CommitTimes:
         self.save()
         with self._lock:
             self._path = None
+
+
+def _records_from(records: list[TimeRecord], index: int) -> Iterator[TimeRecord]:
+    """Yield the records from an entry on, with made-up ones for the holes."""
+    start = bisect_left(records, index, key=lambda record: record.last)
+    for position in range(start, len(records)):
+        record = records[position]
+        if record.first > index:
+            # These entries have no record. The next time is an upper bound for them.
+            yield TimeRecord(
+                first=index,
+                last=record.first - 1,
+                term=_UNKNOWN_TERM,
+                revision=UNKNOWN_REVISION,
+                time_us=record.time_us,
+                is_late=True,
+            )
+        yield record
+        index = record.last + 1
 
 
 def _records_of(batch: CommittedBatch) -> Iterator[TimeRecord]:

@@ -11,8 +11,10 @@ So a restore takes the first of these that has the requested moment, its *target
 2. The timelines that were written at its own URLs, as before a change of the token.
 3. All timelines, if they are from one deployment. Otherwise, it lists them and fails.
 
-Older segment headers name no deployment. Such an *unrecorded* timeline is attributed by
-the client URLs of the members in its data. ``selection.py`` then picks a single span.
+``selection.py`` then picks a single span from those timelines.
+
+Older segment headers name no deployment. Such an *unrecorded* timeline counts as ours if
+its data lists a member with one of our client URLs.
 """
 
 from __future__ import annotations
@@ -25,9 +27,7 @@ from contextlib import suppress
 from google.protobuf.message import DecodeError
 
 from revstore.errors import ConfigError
-from revstore.interfaces.listener import (
-    Deployment,
-)
+from revstore.interfaces.listener import Deployment
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive.catalog import Span
 from revstore_archive.deployments import deployments_of, shares_peer_url
@@ -54,7 +54,7 @@ def spans_for(
         StorageError: the bucket cannot be read.
     """
     if not any(deployments_of(spans).values()):
-        return spans
+        return spans  # All timelines are unrecorded.
     problem = SEVERAL
     if deployment is not None:
         for timelines in _own_timelines(archive, spans, deployment):
@@ -105,24 +105,26 @@ def _own_timelines(
     recorded = {name: owner for name, owner in by_timeline.items() if owner}
     unrecorded = by_timeline.keys() - recorded.keys()
 
-    def unrecorded_after(timeline: str) -> set[str]:
-        """Return the later unrecorded timelines whose data lists this member."""
+    def own_unrecorded(after: str = "") -> set[str]:
+        """Return the unrecorded timelines that are ours; names sort by their age."""
+        # Each timeline's last span that has a base, or may have had one.
         last_spans = {
             span.timeline: span for span in spans if span.bases or span.problems
         }
         return {
             name
             for name in unrecorded & last_spans.keys()
-            if name > timeline and _has_member(archive, last_spans[name], deployment)
+            if name > after and _has_member(archive, last_spans[name], deployment)
         }
 
-    if own := {n for n, owner in recorded.items() if owner.token == deployment.token}:
-        # A later unrecorded timeline can be ours too, after a downgrade.
-        yield own | unrecorded_after(max(own))
+    own = {name for name, owner in recorded.items() if owner.token == deployment.token}
+    if own:
+        # After a downgrade, our newest timeline can be an unrecorded one.
+        yield own | own_unrecorded(after=max(own))
     at_own_urls = {
-        n for n, owner in recorded.items() if shares_peer_url(owner, deployment)
+        name for name, owner in recorded.items() if shares_peer_url(owner, deployment)
     }
-    yield at_own_urls | unrecorded_after("")
+    yield at_own_urls | own_unrecorded()
 
 
 def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
@@ -131,11 +133,13 @@ def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
         if span.bases:
             found = _client_urls(SpanReader(archive, span, span.bases[-1]))
             return any(url in deployment.client_urls for url in found)
-    except ConfigError:  # It has another key.
+    except ConfigError:  # It is encrypted with another key, so it is not ours.
         return False
     except DamagedObjectError:
         pass
-    return True  # Damage must be reported, not bypassed with older data.
+    # The span is damaged, so we cannot tell. Count it as ours: the restore then reports
+    # the damage, instead of silently taking an older timeline.
+    return True
 
 
 def _client_urls(reader: SpanReader) -> Iterator[str]:
@@ -162,19 +166,22 @@ def _published_urls(data: bytes) -> Collection[str]:
 def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
     """Raise ConfigError if the newest store ran elsewhere, and an older one ran here.
 
-    The newer one may be a drill that had no token of its own.
+    A drill that was given the original's token has such a timeline. So has a store that
+    has moved, and only the user knows which it was.
     """
     fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
     urls = set(deployment.peer_urls)
-    local = [
+    written_here = [
         (timeline, header)
         for timeline, header in fitting
         if header.deployment and urls.intersection(header.deployment.peer_urls)
     ]
-    if not local:
+    if not written_here:
         return
-    (own_name, own), (newest_name, newest) = local[-1], fitting[-1]
+    own_name, own = written_here[-1]
+    newest_name, newest = fitting[-1]
     is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
+    # An unrecorded timeline does not say where it ran.
     if newest.deployment and not is_same_store:
         problem = (
             "a newer store with this token has run at other peer URLs, as drills do"
@@ -187,14 +194,16 @@ def _check_one_deployment(
 ) -> None:
     """Raise ConfigError if several deployments have the target (rule 3)."""
     fitting = [span for span in spans if _fits(span, target)]
-    if len(_distinct_tokens(fitting)) > 1 or _has_unrecorded_deployment(
-        archive, fitting
-    ):
+    has_several_tokens = len(_distinct_tokens(fitting)) > 1
+    if has_several_tokens or _has_unrecorded_deployment(archive, fitting):
         raise choices(problem, spans, {span.timeline for span in fitting})
 
 
 def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
-    """Return whether the newest unrecorded timeline is from yet another deployment."""
+    """Return whether the newest unrecorded timeline is from no recorded deployment.
+
+    It is if its members have other client URLs, or if it cannot be read to find out.
+    """
     by_timeline = deployments_of(spans)
     recorded = [owner for owner in by_timeline.values() if owner]
     unrecorded = [s for s in spans if s.bases and not by_timeline[s.timeline]]
@@ -205,24 +214,29 @@ def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
         urls = set(_client_urls(SpanReader(archive, span, span.bases[-1])))
     except (ConfigError, DamagedObjectError):  # It has another key, or is damaged.
         return True
-    # An embedded store publishes no URLs.
-    return bool(urls) and not any(urls.intersection(o.client_urls) for o in recorded)
+    if not urls:  # An embedded store publishes none, so nothing shows a difference.
+        return False
+    return not any(urls.intersection(owner.client_urls) for owner in recorded)
 
 
 def _fits(span: Span, target: Target) -> bool:
-    """Return whether a span's store reached the target, and did not start after it."""
-    first = span.last.origin.revision if span.last else 0
-    starts_later = target.revision is not None and first > target.revision
+    """Return whether a span's store reached the target, and did not start after it.
+
+    The user may then mean that store, even if the target has expired from its timeline.
+    """
+    inherited = span.last.origin.revision if span.last else 0
+    starts_later = target.revision is not None and inherited > target.revision
     return reaches(span, target) and not starts_later
 
 
 def _distinct_tokens(spans: list[Span]) -> set[str]:
     """Return one token per deployment. A store that changed its token counts once."""
     tokens: set[str] = set()
-    newest: dict[str, SegmentHeader] = {}
+    newest: dict[str, SegmentHeader] = {}  # The last header so far with each token.
     for header in (span.last for span in spans if span.last):
         if (owner := header.deployment) is None:
             continue
+        # Drop the tokens that this store had before.
         tokens -= {token for token, old in newest.items() if _is_renamed(old, header)}
         tokens.add(owner.token)
         newest[owner.token] = header

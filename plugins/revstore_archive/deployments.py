@@ -34,34 +34,39 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
     ``Feed.has_moved`` is the sign of a copied disk: the member's peer URL differs from
     the one in its own member list.
     """
-    token = feed.deployment.token
-    if last.deployment is None:
+    token, owner = feed.deployment.token, last.deployment
+    if owner is None:
         return not feed.has_moved()
-    if last.deployment.token == token:
+    if owner.token == token:
         return True
-    # A member that joins a Raft cluster needs no token, so it often has the default one.
+    # A different token is acceptable in one case. A member that joins a Raft cluster
+    # needs no token, so it often has the default one.
     is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
-    # A copy that has become a cluster of its own lists none of the owner's members.
-    lists_owner = not feed.listed_urls().isdisjoint(last.deployment.peer_urls)
+    # But it must have joined the owner's cluster. A copy that has become a cluster of
+    # its own lists none of the owner's members.
+    lists_owner = not feed.listed_urls().isdisjoint(owner.peer_urls)
     return is_joiner and lists_owner and not feed.has_moved()
 
 
 def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployment:
     """Return the deployment for the header of the segment after ``previous``.
 
-    A member without the token keeps the owner that it finds.
+    That is the member's own, unless it has joined without the owner's token (see
+    ``may_continue``). Then the timeline keeps its owner.
     """
     owner = previous.deployment if previous else None
     if owner is None or owner.token == feed.deployment.token:
         owner = feed.deployment
-    # The flags do not name the members that were added later.
+    # The flags do not name the members that were added later, so add those in the member
+    # list. On a copied disk, however, that list has the original's members.
     listed = () if feed.has_moved() else feed.listed_urls()
     return replace(owner, peer_urls=tuple(sorted({*owner.peer_urls, *listed})))
 
 
 def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
-    """Return each timeline's owner, oldest timeline first."""
+    """Return each timeline's owner, or None if it names none; oldest timeline first."""
     found: dict[str, Deployment | None] = {span.timeline: None for span in spans}
+    # The last span with an intact segment decides.
     return found | {span.timeline: span.last.deployment for span in spans if span.last}
 
 
@@ -88,21 +93,26 @@ def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
 def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     """Return the timelines that a store wrote under a token that its flags now omit.
 
-    A restart needs no token, so leaving it out must not bypass the check at startup.
+    Suppose that a store archives as "prod", and is restarted from a stale disk without
+    the flag, which a restart does not need. It may not continue the timeline of "prod".
+    But the check at startup must still compare with it, to notice the stale disk.
     """
-    # A moved member may be a copy, unless the flag for its URL was just omitted too.
-    has_new_url = feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls
-    if has_new_url or feed.deployment.token != DEFAULT_TOKEN:
+    if feed.deployment.token != DEFAULT_TOKEN:
         return set()
-    tokens: dict[str, str] = {}
+    # A member at another peer URL may be a copy, to which those timelines do not belong.
+    # But if that URL is the default one, its flag may just have been omitted too.
+    if feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls:
+        return set()
+    tokens: dict[str, str] = {}  # By timeline.
     for tail in tails:
         owner = tail.header.deployment
-        is_local = owner is None or feed.listed_urls().intersection(owner.peer_urls)
-        if is_local and tail.header.store_ids & feed.store_ids():
+        ran_here = owner is None or feed.listed_urls().intersection(owner.peer_urls)
+        if ran_here and tail.header.store_ids & feed.store_ids():
             tokens[tail.timeline] = owner.token if owner else DEFAULT_TOKEN
     # If the timelines have several tokens, one may be from a copy of this store. Its
     # newer data must not keep the original from starting, so claim none of them.
-    return set(tokens) if len(set(tokens.values())) == 1 else set()
+    has_one_token = len(set(tokens.values())) == 1
+    return set(tokens) if has_one_token else set()
 
 
 def shares_peer_url(first: Deployment, second: Deployment) -> bool:
@@ -110,4 +120,5 @@ def shares_peer_url(first: Deployment, second: Deployment) -> bool:
 
     The default URL does not count, because every machine has it.
     """
-    return bool(set(first.peer_urls) & set(second.peer_urls) - {DEFAULT_PEER_URL})
+    shared = set(first.peer_urls) & set(second.peer_urls)
+    return bool(shared - {DEFAULT_PEER_URL})

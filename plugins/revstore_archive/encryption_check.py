@@ -48,14 +48,18 @@ def check_encryption(options: Options, newest: Tail) -> None:
 
 
 def _newest_objects(archive: Archive, newest: Tail) -> Iterator[str]:
-    """Yield the names of a few objects of a timeline and of older ones, newest first."""
+    """Yield names of objects to try, from ``newest`` back through older timelines.
+
+    For each span, these are its last two segments and the first part of each base. They
+    need not exist, or have a body.
+    """
     yield f"{newest.span}/{single(newest.number).path}"
     own = newest.header.deployment
     for timeline in reversed(catalog.timeline_names(archive)):
         spans = catalog.read_timeline(archive, timeline)
-        writer = deployments_of(spans).get(timeline)
+        owner = deployments_of(spans).get(timeline)
         # Each deployment chooses for itself whether to encrypt.
-        is_foreign = writer and own and writer.token != own.token
+        is_foreign = owner and own and owner.token != own.token
         if timeline > newest.timeline or is_foreign:
             continue
         for span in reversed(spans):

@@ -4,19 +4,18 @@ A *timeline* is what one store has archived. A restored store starts a new timel
 which continues the old one's history. Such timelines form a *family*. A restore takes
 the newest timeline of a family, but has to ask if the archive has several families.
 
-A timeline records a family ID when it starts. That ID needs correcting in these cases:
+A timeline records a family ID when it starts. A reader corrects that in two cases:
 
-============================================  ======================================
-the timeline's store                          its family
-============================================  ======================================
-was forced to go on in another's place        that of the store that it replaces
-did not see its own earlier timeline, and
-  began at or after that one's last revision  that of the earlier timeline
-  began before it, so its disk was stale      one of its own
-============================================  ======================================
+1. ``--force-new-cluster`` made a store go on in another's place, without that one's last
+   writes. It records a new ID, but the operator has already chosen between the two, so
+   it joins the family that it replaces.
+2. A store started while the archive looked empty, say because the volume was mounted too
+   late. So it missed its own earlier timeline, and began another. If the earlier one ends
+   at revision 100, and the new one begins at 100 or later, they are one family. If it
+   begins at 80, the store's disk was stale, and the timeline is a family of its own.
 
-A store misses its earlier timeline if, say, the archive's volume is mounted too late.
-A ``Span`` is a part of a timeline, and a ``Tail`` is a timeline's last segment.
+A ``Span`` is a part of a timeline, and a ``Tail`` is a timeline's last segment. The
+``Origin`` in each segment's header has the recorded ID.
 """
 
 from __future__ import annotations
@@ -36,14 +35,16 @@ def families_of_tails(tails: list[Tail]) -> dict[str, str]:
 
 
 def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
-    """Return a warning if a store kept writing after it had been restored, or "".
+    """Return a warning if a store kept writing after another was restored from it.
 
     ``origin`` is the restored store's, and ``parent_end`` the old store's last header.
     """
+    # A restore to an earlier moment leaves out the later writes on purpose.
     if (parent := origin.parent) is None or not parent.was_newest:
         return ""
-    last_index = parent_end.last_request[0] if parent_end.last_request else 0
-    if last_index <= parent.index and parent_end.end.revision <= parent.revision:
+    # The revision alone would miss a request such as a lease grant.
+    request_index, _ = parent_end.last_request or (0, 0)
+    if request_index <= parent.index and parent_end.end.revision <= parent.revision:
         return ""
     timeline = parent.span.partition("/")[0]
     return (
@@ -54,18 +55,19 @@ def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
 
 
 def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
-    """Apply the module's table to each timeline's last header, oldest first."""
-    corrected: dict[str, str] = {}  # By recorded family ID, for the later timelines.
+    """Return each timeline's family, given its last header; both are oldest first."""
+    # A restored store inherits the recorded ID, so it must inherit the correction too.
+    corrected: dict[str, str] = {}  # The family for each recorded ID.
     family_of: dict[str, str] = {}
     for timeline, end in ends.items():
         origin = end.origin
         family = corrected.setdefault(origin.family, origin.family)
         missed = [name for name in family_of if _has_missed(end, ends[name])]
-        if origin.succeeds:
+        if origin.succeeds:  # Case 1.
             family = corrected.get(origin.succeeds, origin.succeeds)
-        elif missed and _continues(end, ends[missed[-1]]):
+        elif missed and _continues(end, ends[missed[-1]]):  # Case 2.
             family = family_of[missed[-1]]
-        elif missed:
+        elif missed:  # Case 2, with a stale disk.
             family_of[timeline] = timeline  # Equal to no other family.
             continue
         family_of[timeline] = corrected[origin.family] = family
@@ -76,8 +78,9 @@ def _has_missed(later: SegmentHeader, earlier: SegmentHeader) -> bool:
     """Return whether a store began a timeline without seeing its own earlier one."""
     origin = later.origin
     is_same_store = bool(later.store_ids & earlier.store_ids)
-    # Headers without an origin have revision 0, and say nothing of what was seen.
-    return is_same_store and bool(origin.revision) and origin.seen is None
+    # Older headers have no origin. Their ``seen`` is None too, but means nothing.
+    has_origin = origin.revision != 0
+    return is_same_store and has_origin and origin.seen is None
 
 
 def _continues(later: SegmentHeader, earlier: SegmentHeader) -> bool:

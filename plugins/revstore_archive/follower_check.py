@@ -26,16 +26,19 @@ from revstore_archive.worker import WARNING_INTERVAL_S
 LOG = get_logger(__name__)
 
 GRACE_S = 20.0
-"""The leader's time for a takeover and an upload, beyond two upload intervals."""
+"""The grace period is this plus two upload intervals. It allows for a new leader, which
+must find its place in the archive before it uploads.
+"""
 
 
 class _Change(NamedTuple):
     """A change that the archive should get."""
 
     request_index: int
-    """The log index of the last request at that time, or 0."""
+    """The log index of the last client request, or 0 if that is unknown."""
     revision: int
     time_us: int
+    """The time at which it was picked."""
 
 
 class FollowerCheck:
@@ -47,11 +50,15 @@ class FollowerCheck:
         self._backlog = backlog
         self._grace_s = GRACE_S + 2 * options.interval_s
         self._change: _Change | None = None
-        """The change to look for at ``_look_at``, or None until ``_pick_at``."""
+        """The change to look for, or None during a pause."""
         self._picked_index = 0
         self._term = 0
         self._pause_s = self._grace_s
-        self._pick_at = self._look_at = self._warned_at = -inf
+        self._pick_at = -inf
+        """The monotonic time at which the pause ends."""
+        self._look_at = -inf
+        """The monotonic time at which the grace period ends."""
+        self._warned_at = -inf
         self.misses = 0
         """The number of times that a change was missing; each counts as a failure."""
         self.missing_since_us: int | None = None
@@ -84,14 +91,15 @@ class FollowerCheck:
         self._picked_index = end.index
         # Look for the last request, not the last entry: a leader does not upload an
         # election's empty entry until a request follows.
-        request = self._backlog.last_request(end.index)
-        return _Change(request[0] if request else 0, end.revision, now_us())
+        request_index, _ = self._backlog.last_request(end.index) or (0, 0)
+        return _Change(request_index, end.revision, now_us())
 
     def _look_for(self, change: _Change, now: float) -> None:
         if self._is_archived(change):
             self._change = self.missing_since_us = None
-            # Requests cost money, so look less and less often. One success is not
-            # enough to stop, because it may have been a deposed leader's last upload.
+            # Reading a bucket costs money, so look less and less often. But never stop:
+            # the previous leader may have uploaded this change, while the current
+            # one uploads nothing.
             self._pick_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, self._options.check_interval_s)
             return

@@ -26,6 +26,7 @@ TIMEOUT_S = 30.0
 _ACCOUNT_VARIABLE = re.compile(
     r"(GOOGLE_)?SERVICE_ACCOUNT(_PATH|_KEY)?|GOOGLE_BEARER_TOKEN"
 )
+"""The variables that give obstore an account or a token, so that it needs no file."""
 
 
 class GoogleTokens:
@@ -48,7 +49,8 @@ class GoogleTokens:
             with warnings.catch_warnings():
                 # It warns against files from strangers, but this one is the operator's.
                 warnings.simplefilter("ignore", DeprecationWarning)
-                # With scopes, it would also ask Google for the project's ID.
+                # Given the scopes, this call would ask Google for the project's ID. So
+                # they are added afterwards.
                 found, _ = self._auth.load_credentials_from_dict(content)
             add_scopes = self._auth.credentials.with_scopes_if_required
             self._credentials = add_scopes(found, SCOPES)
@@ -100,7 +102,7 @@ def find_tokens(config: dict[str, str]) -> GoogleTokens | None:
     path = Path(config.get("application_credentials") or _default_path())
     try:
         content = json.loads(path.read_bytes())
-    except (OSError, ValueError):  # obstore reports a file that it needs.
+    except (OSError, ValueError):  # If the file is needed, obstore reports the error.
         return None
     if not isinstance(content, dict) or content.get("type") in OBSTORE_TYPES:
         return None

@@ -38,16 +38,16 @@ class Parent(msgspec.Struct, frozen=True):
     index: int = 0
     revision: int = 1
     was_newest: bool = False
-    """True if the restore asked for the newest state, meaning to lose nothing."""
+    """True if the restore had no target, so it was meant to lose no write."""
     is_start: bool = False
-    """True if the new timeline starts with exactly this state. It can then be restored
-    by way of the parent, before its own first base backup is complete.
+    """True if the new timeline starts with exactly this state. Until its first base
+    backup is complete, a reader can then rebuild the parent instead of loading that.
     """
     drops_nospace: bool = False
-    """True if the restore left out NOSPACE alarms, so a replay must drop them too."""
+    """True if the restore left out NOSPACE alarms, so such a reader must drop them too."""
     bumped_to: int = 0
-    """The revision that the restore raised this state to, or 0. If it is set, the new
-    timeline starts with the raised state, and can be restored by way of the parent too.
+    """Set instead of ``is_start`` if the timeline starts with this state, but the restore
+    raised its revision, to this one. A reader repeats that too.
     """
     is_automatic: bool | None = None
     """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
@@ -61,20 +61,26 @@ class Origin(msgspec.Struct, frozen=True):
     family: str = ""
     """A random ID, shared by a store and those that were restored from its archive."""
     revision: int = 0
-    """The revision that the store inherited. Later ones are the timeline's own."""
+    """The revision that the store inherited. Later ones are the timeline's own. It is 0
+    only in headers that lack an origin.
+    """
     seen: tuple[str, int] | None = None
-    """The last span and segment number of the previous timeline, when this one started.
-    None if the archive looked empty. If there are more by now, two stores ran at once.
+    """Where the previous timeline ended when this one started: its last span, and the
+    number of that span's last segment. None if the archive looked empty. If that timeline
+    has grown since, two stores ran at once.
     """
     parent: Parent | None = None
+    """None if the store's first state cannot be found in this archive."""
     first_revision: int = 0
-    """The revision of the first base backup, which can be later than ``revision``."""
+    """The revision of the first base backup, or 0 in headers that lack the field. It is
+    above ``revision`` if, say, the store took writes before the timeline started.
+    """
     succeeds: str = ""
     """The family that this one replaces, after ``--force-new-cluster``."""
 
 
 class ClockStep(msgspec.Struct, frozen=True):
-    """A step back of the leader's clock, just before the entry ``index``."""
+    """The leader's clock went back between two times, just before entry ``index``."""
 
     index: int
     from_us: int
@@ -82,7 +88,10 @@ class ClockStep(msgspec.Struct, frozen=True):
 
 
 class SegmentHeader(msgspec.Struct, frozen=True):
-    """Describes the entries from ``first_index`` to ``end``, and their timeline."""
+    """Describes the entries from ``first_index`` to ``end``, and their timeline.
+
+    In a segment without entries, ``first_index`` is ``end.index + 1``.
+    """
 
     first_index: int
     end: LogPosition
@@ -106,16 +115,19 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     has_peers: bool | None = None
     """None in headers that lack the field; read ``is_from_cluster`` instead."""
     has_etcd_rules: bool = False
-    """True if the entries must not be replayed by the legacy apply rules. This code only
-    passes it on: a leader of an older release needs it to pick a merged file's format.
+    """True if the entries were applied by etcd's rules, not by revstore's legacy ones.
+
+    Nothing here depends on it. But an older release may become the leader and merge these
+    segments, and it chooses the merged file's format by this field.
     """
     deployment: Deployment | None = None
     """The installation that writes the timeline. A writer that does not know the field
     drops it, so it can be None even after segments that have it.
     """
     skipped: tuple[int, int] | None = None
-    """The revision that the store was restored to, and the one that it jumped to from
-    there to get above all that clients have seen. Those in between never existed in it.
+    """The store's jump after its restore. ``(50, 1000)`` means that it was restored to
+    revision 50, and went on at 1000 to get above all that clients had seen. Revisions 51
+    to 999 never existed in it.
     """
     chosen_at: float | None = None
     """The Unix time, in seconds, at which ``--force-new-cluster`` last chose the
@@ -125,10 +137,14 @@ class SegmentHeader(msgspec.Struct, frozen=True):
 
     @property
     def jumped_to(self) -> int:
+        """The revision after the jump in ``skipped``, or 0 if there was none."""
         return self.skipped[1] if self.skipped else 0
 
     def has_skipped(self, revision: int) -> bool:
-        return self.skipped is not None and self.skipped[0] < revision < self.skipped[1]
+        if self.skipped is None:
+            return False
+        restored, jumped_to = self.skipped
+        return restored < revision < jumped_to
 
     def with_recoveries(self, recoveries: Recoveries) -> SegmentHeader:
         """Fill in ``skipped`` and ``chosen_at`` from the store's own record."""
@@ -142,8 +158,10 @@ class SegmentHeader(msgspec.Struct, frozen=True):
 
     @property
     def is_from_cluster(self) -> bool:
-        """True if the store had several members, each of which adds a store ID."""
-        return len(self.store_ids) > 1 if self.has_peers is None else self.has_peers
+        """True if the store had several members."""
+        if self.has_peers is None:
+            return len(self.store_ids) > 1  # Each member adds an ID.
+        return self.has_peers
 
 
 class SegmentBody(msgspec.Struct, frozen=True):
@@ -200,7 +218,10 @@ class BaseHeader(msgspec.Struct, frozen=True):
 
 
 class PartHeader(msgspec.Struct, frozen=True):
-    """The empty header of a base backup's part. Any header can be decoded as one."""
+    """The empty header of a base backup's part.
+
+    Unknown fields are ignored, so it also serves to open an object of any kind.
+    """
 
 
 def requests(entries: Sequence[Entry]) -> list[bytes]:

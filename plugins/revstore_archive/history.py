@@ -74,6 +74,7 @@ class ArchivedHistory(History):
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
         self._eligible = self._spans
+        """The spans of the deployment that this restore is for."""
         if not target.timeline:
             self._eligible = spans_for(
                 self._archive, self._spans, self._deployment, target
@@ -81,6 +82,7 @@ class ArchivedHistory(History):
         self._span = span = choose_span(self._eligible, target)
         self.had_peers = span.last is not None and span.last.is_from_cluster
         self._bases = usable_bases(span, target)
+        """The bases of ``_span`` from which the target can be reached, best first."""
         if self._bases:
             base = self._bases[0]
             logged_bytes = span.last.logged_bytes if span.last else 0
@@ -116,14 +118,14 @@ class ArchivedHistory(History):
         )
 
     def _starts(self) -> Iterator[tuple[Span, BaseHeader]]:
-        """Yield the bases that lead to the target, best first.
-
-        The last resort is a base in a later span that has exactly the target's
-        revision.
-        """
+        """Yield the bases that lead to the target, best first, each with its span."""
         yield from ((self._span, base) for base in self._bases)
+        # If the store was idle during a gap, the next span begins with a base at the same
+        # revision. That is the last resort, as it may have later leases or users.
         for span in self._spans[self._spans.index(self._span) + 1 :]:
-            for base in span.bases if span.timeline == self._span.timeline else ():
+            if span.timeline != self._span.timeline:
+                continue
+            for base in span.bases:
                 if base.position.revision == self._target.revision:
                     yield span, base
 
@@ -133,8 +135,8 @@ class ArchivedHistory(History):
         key_errors: list[ConfigError] = []
         has_broken_log = False
         for span, base in self._starts():
-            # An older base needs the same segments, and more. Only a base at the target
-            # itself can do without them.
+            # Once a replay has failed, an older base would need the same segments, and
+            # more. Only a base at the target itself can do without them.
             if has_broken_log and base.position.revision != self._target.revision:
                 continue
             reader = SpanReader(self._archive, span, base)
@@ -143,20 +145,20 @@ class ArchivedHistory(History):
                 reader.load(replayer, scratch, progress)
                 is_loaded = True
                 reader.replay(replayer, self._should_stop, progress)
+                is_replayed = True
             except (ConfigError, DamagedObjectError) as exc:
                 if has_expired(self._archive, span.name, base):
                     raise _ExpiredError from exc
                 problems.append(str(exc))
-                if isinstance(exc, ConfigError):
+                if isinstance(exc, ConfigError):  # The encryption key is missing.
                     key_errors.append(exc)
                 if not is_loaded:
-                    continue
-                # If the target is the time of the last intact entry, as ``_advice``
-                # suggests, the damaged segment is not needed.
-                if self._target.time_us != reader.moment.time_us:
-                    has_broken_log = True
-                    continue
-            if self._is_reached(reader):
+                    continue  # Only this base is unusable, so try another.
+                # A replay to a time reads on until it sees a later entry. If it has got
+                # to exactly that time, it does not need the segment that it failed on.
+                # That is what makes the time that ``_advice`` suggests work.
+                is_replayed = self._target.time_us == reader.moment.time_us
+            if is_replayed and self._is_reached(reader):
                 problems += reader.problems
                 return self._finish(span, base, reader, [*dict.fromkeys(problems)])
             has_broken_log = True
@@ -181,14 +183,17 @@ class ArchivedHistory(History):
             drops_nospace=True,
             is_automatic=self._is_automatic,
         )
-        # The new store keeps this note, and starts its own timeline with it.
+        # The new store keeps this note in its data. If it archives too, the note becomes
+        # the origin of its timeline, which thereby joins the same family.
         if origin := origins(self._spans).get(span.timeline):
             restored = Origin(origin.family, parent.revision, parent=parent)
             self.note = msgspec.json.encode(restored).decode()
         warnings = [f"{problem}; the restore did not need it" for problem in problems]
         warnings += [span.warning, self._later_writes(), self._given_up()]
         warnings.append(other_deployments(self._spans, span.timeline))
-        if base.position.revision == revision and base.position.index:
+        # Leases, users and compactions change without a new revision, so a base may have
+        # later ones than its revision had. A base at index 0 precedes all entries.
+        if base.position.revision == revision and base.position.index > 0:
             warnings.append(
                 f"revision {revision} comes from a base backup, so its leases, users and "
                 f"compactions are those of {format_time(base.time_us)}"
@@ -211,17 +216,19 @@ class ArchivedHistory(History):
     def _later_writes(self) -> str:
         """Return a warning if the timeline began with a restore that missed writes."""
         origin = origins(self._spans).get(self._span.timeline, Origin())
-        timeline = origin.parent.span.partition("/")[0] if origin.parent else ""
-        ends = [s.last for s in self._spans if s.timeline == timeline and s.last]
+        if origin.parent is None:
+            return ""
+        parent_timeline = origin.parent.span.partition("/")[0]
+        ends = [s.last for s in self._spans if s.timeline == parent_timeline and s.last]
         return later_writes(origin, ends[-1]) if ends else ""
 
     def _given_up(self) -> str:
-        """Return a warning if the timeline began with ``--force-new-cluster``."""
+        """Return a warning if ``--force-new-cluster`` gave up another timeline's writes."""
         by_timeline = origins(self._spans)
-        family = by_timeline.get(self._span.timeline, Origin()).succeeds
-        names = [
-            name for name, o in by_timeline.items() if family and o.family == family
-        ]
+        replaced = by_timeline.get(self._span.timeline, Origin()).succeeds
+        if not replaced:
+            return ""
+        names = [name for name, each in by_timeline.items() if each.family == replaced]
         if not names:
             return ""
         return (
@@ -234,22 +241,23 @@ class ArchivedHistory(History):
         revision, time_us, _ = self._target
         if revision is not None:
             return position.revision >= revision
-        # If the clock was set back, the target time refers only to these entries.
+        if time_us is None:
+            return False  # The target is the newest state.
+        # If the clock was set back, the time can occur twice. ``time_indexes`` has the
+        # entries of the occurrence that is meant, so stop neither before nor after them.
         indexes = self._span.time_indexes
-        if time_us is None or position.index < indexes.start:
+        if position.index < indexes.start:
             return False
         return next_time_us > time_us or position.index + 1 >= indexes.stop
 
     def _is_reached(self, reader: SpanReader) -> bool:
-        """Return whether a replay that ended without an error has reached the target.
-
-        A replay from an older base falls short if the segments end before the position
-        of the preferred base.
-        """
-        position, bases = reader.moment.position, self._bases
+        """Return whether a replay has reached the target, and not just the last entry."""
+        position = reader.moment.position
         if self._target.revision is not None:
             return position.revision == self._target.revision
-        return position.index >= bases[0].position.index
+        # The target is at or after the best base. If that one is damaged, and the
+        # segments end before it, a replay from an older base falls short without an error.
+        return position.index >= self._bases[0].position.index
 
     def _describe(self, reader: SpanReader) -> str:
         others = {span.timeline for span in self._spans} - {self._span.timeline}
@@ -263,7 +271,10 @@ class ArchivedHistory(History):
         advice = "no earlier moment can be restored"
         by_timeline = families(self._spans)
         family = by_timeline.get(self._span.timeline)
-        for span in reversed(self._eligible[: self._eligible.index(self._span) + 1]):
+        up_to_chosen = self._eligible[: self._eligible.index(self._span) + 1]
+        for span in reversed(up_to_chosen):
+            # Never suggest another store's data. Without an intact segment, however, the
+            # family is unknown.
             is_related = family is None or by_timeline.get(span.timeline) == family
             if is_related and (found := self._advice(span)):
                 advice = found
@@ -272,7 +283,8 @@ class ArchivedHistory(History):
 
     def _advice(self, span: Span) -> str:
         """Return the options that restore the newest intact moment of a span, or ""."""
-        for base in self._bases if span is self._span else span.bases[::-1]:
+        best_first = self._bases if span is self._span else span.bases[::-1]
+        for base in best_first:
             reader = SpanReader(self._archive, span, base)
             if moment := reader.last_intact():
                 option = f"--to-time {format_time(moment.time_us)}"
