@@ -133,6 +133,8 @@ class DirectoryBucket(Bucket):
     def __init__(self, root: Path) -> None:
         self._root = root
         self.url = f"file://{root}"
+        self._timelines: set[str] = set()
+        """The top folders that this object has written to."""
 
     def get(self, name: str) -> bytes | None:
         with self._errors("read"), suppress(FileNotFoundError):
@@ -142,7 +144,7 @@ class DirectoryBucket(Bucket):
     def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
         path = self._root / name
         with self._errors("write to"):
-            make_durable(path.parent)
+            self._make_folders(name)
             handle, partial = tempfile.mkstemp(prefix=_PARTIAL, dir=path.parent)
             try:
                 with open(handle, "wb") as file:
@@ -157,6 +159,24 @@ class DirectoryBucket(Bucket):
                 Path(partial).unlink(missing_ok=True)
             sync_directory(path.parent)
         return True
+
+    def _make_folders(self, name: str) -> None:
+        """Create an object's folders, but never a timeline's for a second time.
+
+        A volume can be mounted over the directory at any moment. An upload that is under
+        way must then fail. Otherwise it would leave a fragment of its timeline in the
+        archive that has appeared, where a restore would take it for the newest data.
+        """
+        timeline, *subfolders = name.rpartition("/")[0].split("/")
+        folder = self._root / timeline
+        if timeline not in self._timelines:
+            make_durable(folder)
+            self._timelines.add(timeline)
+        for subfolder in subfolders:
+            folder /= subfolder
+            if not folder.is_dir():
+                folder.mkdir(mode=0o700, exist_ok=True)
+                sync_directory(folder.parent)
 
     def is_absent(self) -> bool:
         return not self._root.exists()

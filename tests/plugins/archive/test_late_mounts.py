@@ -6,6 +6,7 @@ import pytest
 
 from revstore.errors import ConfigError, PoisonedError, StorageError
 from revstore_archive import backlog
+from revstore_archive.buckets import DirectoryBucket
 from revstore_archive.log_matching import LogMatcher
 from tests.plugins.archive.support import write
 from tests.support.process import wait_for
@@ -37,6 +38,18 @@ def test_running_store_goes_on_without_a_gap(mount, tmp_path):
         wait_archived(mount.url, 3)
     assert len(spans(mount.url)) == 1
     assert restored_state(mount.url, tmp_path) == state
+
+
+@pytest.mark.parametrize("name", ["log/2", "head", "parts/base/0"])
+def test_upload_under_way_leaves_nothing_in_the_real_archive(name, mount, tmp_path):
+    """The mount arrives after the writer has checked that its span is still there."""
+    mount.hide()
+    bucket = DirectoryBucket(tmp_path / "mnt" / "archive")
+    bucket.put("timeline/span/log/1", b"")
+    mount.bring_back()
+    with pytest.raises(StorageError):
+        bucket.put(f"timeline/span/{name}", b"")
+    assert bucket.folders("") == []
 
 
 @pytest.mark.parametrize("starts", [1, 3])
