@@ -102,8 +102,10 @@ class Attachment:
             native.sleep(RECONNECT_S)
 
     def _use_link(self, path: str, message: bytes) -> bytes | None:
+        # ``close`` replaces the list. Refilling the new one would hide that it was called.
+        links = self._links
         try:
-            link = self._links.pop()
+            link = links.pop()
         except IndexError:
             return None
         try:
@@ -112,11 +114,11 @@ class Attachment:
                 link = self._transport.dial_blocking(url, self.timeout_s)
             body = link.unary(path, message)
         except BaseException:
-            self._links.insert(0, None)
+            links.insert(0, None)
             if link is not None:
                 link.close()
             raise
-        self._links.append(link)
+        links.append(link)
         return body
 
     def start(self, function: Callable[[], Awaitable[Any]], promise: Promise) -> None:
