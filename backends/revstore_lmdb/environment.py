@@ -7,9 +7,10 @@ import os
 import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import BinaryIO
 
 import lmdb
+import msgspec
 
 from revstore.errors import StorageError
 from revstore.interfaces.plugin_tools import damaged, free_in_background, reserve
@@ -42,7 +43,7 @@ _DAMAGE = (
 _LIMITS = (lmdb.DbsFullError, lmdb.MapFullError, lmdb.PanicError, lmdb.ReadersFullError)
 
 
-class OldFile(NamedTuple):
+class OldFile(msgspec.Struct, frozen=True):
     """A copy from before the map grew, or the data file from before a rewrite."""
 
     env: lmdb.Environment

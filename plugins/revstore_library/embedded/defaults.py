@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from revstore.plugin.kinds import Kind
 
 
-class Defaults(NamedTuple):
+class Defaults(msgspec.Struct, frozen=True):
     plugins: Mapping[Kind, str]
     options: Mapping[tuple[Kind, str], Mapping[str, Any]]
     """By (kind, plugin), as in a profile; other plugins get no options."""

@@ -10,7 +10,6 @@ from revstore.common.closing import AsyncOpening
 from revstore.common.paths import AnyPath
 from revstore.plugin.manager import PluginManager
 from revstore_library.embedded.aio import AsyncEmbeddedStore, AsyncMemberConnection
-from revstore_library.embedded.options import OpenOptions, OpenSettings
 from revstore_library.embedded.settings import (
     RECORD_VARIABLE,
     make_shared_shell,
@@ -20,6 +19,7 @@ from revstore_library.store.aio.store import AsyncBaseStore, AsyncStore, AsyncTy
 from revstore_library.store.codec_interface import Codec, check_codec
 
 if TYPE_CHECKING:
+    from revstore_library.embedded.options import OpenOptions, OpenSettings
     from revstore_library.embedded.sharing.aio import AsyncSharedStore
 
 T = TypeVar("T")

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack, overload
 
 from revstore.common.paths import AnyPath
 from revstore.plugin.manager import PluginManager
-from revstore_library.embedded.options import OpenOptions, OpenSettings
 from revstore_library.embedded.settings import (
     RECORD_VARIABLE,
     make_shared_shell,
@@ -20,6 +19,7 @@ from revstore_library.store.codec_interface import Codec, check_codec
 from revstore_library.store.sync.store import BaseStore, Store, TypedStore
 
 if TYPE_CHECKING:
+    from revstore_library.embedded.options import OpenOptions, OpenSettings
     from revstore_library.embedded.sharing.sync import SharedStore
 
 T = TypeVar("T")

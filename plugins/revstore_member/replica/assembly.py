@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from revstore.common.steps import Job
 from revstore.interfaces.consensus import (
@@ -70,7 +72,7 @@ from revstore_member.state.requests import (
 from revstore_member.state.watch.hub import WatchHub
 
 
-class Parts(NamedTuple):
+class Parts(msgspec.Struct, frozen=True):
     """Everything ``open_replica`` recovers or creates for a replica."""
 
     store: Store

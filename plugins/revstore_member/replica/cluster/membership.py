@@ -13,7 +13,8 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
 
 from revstore import errors
 from revstore.common import logs
@@ -72,7 +73,7 @@ _CHANGE_TYPES = {
 }
 
 
-class _PendingRequest(NamedTuple):
+class _PendingRequest(msgspec.Struct, frozen=True):
     goal: ConfChange | int
     """The change to be applied, or the member that should become leader."""
     done: OnFinished

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from random import Random
-from typing import NamedTuple
+
+import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Snapshot as Reader
@@ -29,7 +30,7 @@ CACHE_MEMBER_ID = (1 << 64) - 1
 """Takes the place of the member ID in the local log's metadata."""
 
 
-class ExternalStart(NamedTuple):
+class ExternalStart(msgspec.Struct, frozen=True):
     """The external log, as a starting member found it."""
 
     access: LogAccess

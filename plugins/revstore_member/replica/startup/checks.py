@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from revstore.common import logs
 from revstore.common.damage import damaged
@@ -41,7 +42,7 @@ from revstore_member.state.mvcc.store import Store
 LOG = logs.get(__name__)
 
 
-class MemberStorage(NamedTuple):
+class MemberStorage(msgspec.Struct, frozen=True):
     """Storage locations for a member's data."""
 
     backend: Path
