@@ -185,7 +185,7 @@ class Pod(Node):
 class _PodFiles(MachineFiles):
     _machine: Pod
 
-    def is_empty(self) -> bool:
+    def lacks_member(self) -> bool:
         return self._machine.disk not in self._machine.cluster.owners
 
     def set_aside(self, *, keep_log: bool) -> None:

@@ -80,7 +80,7 @@ class MachineFiles:
             self._world.counters["repairs: short of space"] += 1
         return missing
 
-    def is_empty(self) -> bool:
+    def lacks_member(self) -> bool:
         return not self._machine.starts
 
     def is_set_aside(self) -> bool:

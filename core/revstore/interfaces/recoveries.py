@@ -7,7 +7,8 @@ former peer or in an archive (the continuous backup), and must then know whether
 serve.
 
 All members of a cluster must reach the same answer, so they replicate one record,
-``Recoveries``. ``decide`` uses the first row that matches:
+``Recoveries``. ``decide`` uses the first row that matches. The first three are for a
+member that meets a former peer, and the others for one that reads its archive:
 
     removed by the survivor?  further finding                       verdict
     ------------------------  ------------------------------------  -----------
@@ -21,9 +22,6 @@ All members of a cluster must reach the same answer, so they replicate one recor
 A branch has *extra writes* if it has acknowledged writes that the other one lacks. An
 operator *chooses* a branch by starting it with the flag, and so gives up the other's
 extra writes. If each branch was chosen at some time, the later choice wins.
-
-The first three rows are for a member that meets a former peer, and the others for one
-that compares itself with its archive.
 
 The encoded field names are part of the stored data and of the peer protocol. See also
 docs/design/identity.md.
@@ -55,7 +53,11 @@ class Restore(msgspec.Struct, frozen=True):
     It equals ``revision`` if the restore was told not to jump.
     """
     note: str = ""
-    """A text from the restore's source (``listener.History.note``), if any."""
+    """A text from the restore's source (``listener.History.note``), if any.
+
+    For example, the archive names the place in it that was restored. Every member of the
+    new store can then tell which archived history it continues.
+    """
 
     @property
     def skipped(self) -> range:
@@ -71,7 +73,10 @@ class ForcedRecovery(msgspec.Struct, frozen=True):
     removed: frozenset[int] = frozenset()
     """The IDs of the members that the survivor removed."""
     log_end: tuple[int, int] = (0, 0)
-    """The term and the index of the survivor's last entry before the recovery."""
+    """The term and the index of the survivor's last entry before the recovery.
+
+    A removed member whose own ``log_end`` is greater may have extra writes.
+    """
     survivor: int = 0
     """The ID of the member that was started with the flag."""
     is_chosen: bool = False
@@ -94,7 +99,8 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
 
-    This cluster kept its quorum during each of them, and continued to serve.
+    This cluster kept its quorum during each of them, and continued to serve. After a
+    restart, only this field shows that, and so lets it serve on (``SERVE_SPLIT``).
     """
 
     @property
@@ -145,8 +151,10 @@ class Findings(NamedTuple):
     other_chosen_at: float = 0.0
     """The same for the other branch, or the time of the restore that created it.
 
-    A restore in this store's place is a choice too. Our own restore need not count,
-    because we are compared only with branches that split off after it.
+    Suppose that this store was down, and an operator replaced it with one restored from
+    its archive. That chose the replacement, so this store must not simply come back.
+    ``chosen_at`` ignores the restore that created this store, if any: the branches that
+    we meet have split off later, so it could never be the later choice.
     """
 
 

@@ -39,6 +39,8 @@ class ForceCheck(Preparation):
         record = self._record = ForceRecord.of(settings)
         if settings.force_new_cluster and not await self._may_force(settings, record):
             settings = replace(settings, force_new_cluster=False)
+        # Only a flag that was added for this start is an operator's choice of this data,
+        # which overrides later writes in the archive.
         return replace(opening, settings=settings, is_force_chosen=record.is_new)
 
     def on_opened(self) -> None:
@@ -62,7 +64,10 @@ class ForceCheck(Preparation):
 def make_checks(
     replica: Replica, peers: PeerSettings | None, *, can_rejoin: bool
 ) -> list[Component]:
-    """Return the checks that apply to a member."""
+    """Return the checks that apply to a member.
+
+    One that ``can_rejoin`` has ``--auto-membership``, and so joins again by itself.
+    """
     files = RepairFiles.of(replica.settings)
     digest_check = DigestCheck(replica, files)
     checks: list[Component] = [digest_check]

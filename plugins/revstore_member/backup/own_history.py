@@ -24,7 +24,7 @@ def check_embedded_start(settings: MemberSettings) -> None:
 def would_start_empty(settings: MemberSettings) -> bool:
     """Return whether a directory has no member, nor the remains of a damaged one."""
     files = RepairFiles.of(settings)
-    return files.is_empty() and not files.is_set_aside()
+    return files.lacks_member() and not files.is_set_aside()
 
 
 def check_no_history(settings: MemberSettings, how_to_restore: str) -> None:

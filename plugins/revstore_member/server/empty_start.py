@@ -36,6 +36,7 @@ RESTORE_STATIC_CLUSTER = (
     "them first"
 )
 RESTORE_EXTERNAL_LOG = "run 'revstore restore' once, with this member's flags"
+"""For ``external.session``, which calls ``check_new_store`` for a log in PostgreSQL."""
 
 
 async def check_new_member(
@@ -50,6 +51,7 @@ async def check_new_member(
         return peers is not None and await is_expected_by_peer(settings, peers)
 
     if would_start_empty(settings):
+        # A static cluster's members are created together, so each must be restored.
         is_static = len(settings.initial_cluster) > 1
         advice = RESTORE_STATIC_CLUSTER if is_static else RESTORE_MEMBERS
         await check_new_store(settings, has_running_cluster, advice)
@@ -70,6 +72,7 @@ async def check_new_store(
     """
     if await exists():
         return
+    # This reads the archive, and raises unless it has no data of this deployment.
     check = partial(check_no_history, settings, how_to_restore)
     try:
         # On a thread, because reading the archive may wait for the network.

@@ -38,6 +38,7 @@ def find_former_peer(loaded: LoadedConfig) -> int | None:
     )
     if peers is None:
         return None
+    # Without data, the member's ID is known only from its flags, as at its first start.
     member_id = initial_member_id(settings, initial_members(settings))
     return asyncio.run(_wait_for_caller(member_id, peers))
 

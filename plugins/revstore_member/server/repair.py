@@ -53,13 +53,15 @@ class Repairs:
         self._settings = setup.settings
         self._plugins = setup.plugins
         self._listeners = listeners
-        # A sync that stalls on the event loop would silence the metrics port's probes.
+        # The member may sync its log on the event loop, unless there is a metrics port:
+        # a stalled sync would silence its probes.
         may_block = not setup.flags["listen-metrics-urls"]
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
         self._opener = Opener(setup, mode)
         self._files = RepairFiles.of(setup.settings)
         self._host = ServerHost(setup, self._files)
         self.repair = Repair(setup.settings, self._files, self._host)
+        """The server reports its ``count`` as a metric."""
 
     async def open_node(self, damage: Damage | None) -> AsyncNode:
         """Open the member. Pass the damage that it was closed for, if any.
@@ -68,6 +70,8 @@ class Repairs:
             CorruptionError: the data cannot be repaired; the message says what to do.
             RevstoreError: see ``Opener.open``.
         """
+        # Look for a note on earlier damage, unless --auto-membership is about to join
+        # as a new member or to force a new cluster, either of which replaces a repair.
         if damage is None and not self._opener.handles_earlier_damage():
             damage = find_known_damage(self._files, self._settings)
         if damage is None:
@@ -90,11 +94,14 @@ class Repairs:
                 except (CorruptionError, OutdatedError) as exc:
                     damage = exc
                     continue
+                # A CORRUPT alarm for this member was about the replaced data.
                 node.replica.rebuild.clear_alarm()
                 return node
         raise damage
 
     async def _open_intact(self) -> AsyncNode:
+        # The probes report on the node as soon as its data is open, which is before
+        # ``open`` returns: that also waits for a leader.
         opened: list[AsyncNode] = []
         phase = Starting(lambda: opened[0] if opened else None)
         async with serve_while_starting(self._listeners, phase, self._setup):
@@ -113,7 +120,7 @@ class Repairs:
                 convert_backend, self._settings, self._plugins, canceled.is_set
             )
         finally:
-            canceled.set()
+            canceled.set()  # Canceling this task does not stop the thread by itself.
 
     async def _replace_files(self, damage: Damage) -> Ids | None:
         """Return the IDs for a new log, if the member needs one."""
@@ -131,8 +138,8 @@ class Repairs:
         if is_external:
             await self._set_cache_aside(damage, unsupported)
             return None
-        refusal = unsupported or await self._check_not_copy()
-        return await self.repair.run(damage, refusal)
+        unsupported = unsupported or await self._check_not_copy()
+        return await self.repair.run(damage, unsupported)
 
     async def _set_cache_aside(self, damage: Damage, unsupported: str) -> None:
         """Empty a member whose log is external. It refills from there when it opens."""
@@ -147,9 +154,9 @@ class Repairs:
         repair.replace_all(size)
 
     async def _check_not_copy(self) -> str:
-        """Return a reason against a repair if this is a copy of a running member.
+        """Return a reason against a repair if the directory is a running member's copy.
 
-        A repair connects under the member's ID, and would displace the original.
+        A repair connects under that member's ID, and would displace its connections.
         """
         contacts = read_contacts(self._settings.data_dir)
         if contacts is None:

@@ -71,7 +71,11 @@ class ServerHost:
         with closing(directory):
             options = dict(log.options)
             wal = self._plugins.make_wal(
-                log.name, directory.wal_path, b"", False, options
+                log.name,
+                directory.wal_path,
+                metadata=b"",
+                threaded=False,
+                options=options,
             )
             with closing(wal):
                 if wal.recovery().metadata:
@@ -90,6 +94,7 @@ class ServerHost:
         return self._plugins.make_backend(choice.name, path, KEYSPACES, options)
 
     async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
+        """Return the status of each peer that responds in time."""
         statuses = await asyncio.gather(*map(self._ask, sorted(urls)))
         return [status for status in statuses if status is not None]
 
@@ -104,7 +109,7 @@ class ServerHost:
         return None
 
     async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
-        """Receive a peer's snapshot. Raises: TransportError.
+        """Receive a peer's snapshot, and pass it to ``copy``. Raises: TransportError.
 
         A peer sends data only to the URLs in its member list. So this listens there, and
         connects under the member's own IDs, but takes no part in consensus.
@@ -155,6 +160,7 @@ class _SnapshotHandler(PeerHandler):
 
     def __init__(self) -> None:
         self.calls: PeerCalls | None = None
+        """Set by ``fetch``. It needs the links, which in turn need this handler."""
         self.stream: asyncio.Future[IncomingStream] = asyncio.Future()
 
     def on_message(self, sender: int, lane: Lane, payload: bytes) -> None:

@@ -92,7 +92,7 @@ class DigestCheck(Component):
         self.differences = Differences(replica)
         self.quarantine = Quarantine(replica, files)
         self.compared: Observers[[Mapping[int, Matches]]] = Observers()
-        """A round has ended, with these results by peer."""
+        """Notified of each comparison's results, by peer. ``MigrationCheck`` listens."""
         self._is_running = False
         self._last_index = 0
         """The index of the last round."""
@@ -156,7 +156,8 @@ class DigestCheck(Component):
             return
         if replica.has_external_log and not replica.is_leader:
             # With an external log (PostgreSQL), a follower reaches only the leader, and
-            # two members cannot tell which one is wrong. The leader judges for all.
+            # two members cannot tell which one is wrong. So drop the digests and their
+            # earlier results. The leader sends its verdict (``Quarantine.inform``).
             self.differences.retain(current.etcd_peers)
             current.digests.clear()
         if any(current.digests.values()):
@@ -205,16 +206,19 @@ class DigestCheck(Component):
         if self._replica.has_external_log and self._replica.is_leader:
             self.quarantine.inform(self.differences, results)
         self.compared.notify(results)
-        # The CORRUPT alarm stops all writes, so as in etcd, a flag must ask for it.
+        # The CORRUPT alarm stops all writes. So as in etcd, it is raised only if the
+        # operator has enabled the periodic or the compaction hash check.
         may_alarm = settings.corrupt_check_s or settings.compact_hash_check_s
         if may_alarm and self._replica.is_leader:
             corrupt: set[int] = set()
             for aspect in _corrupt_aspects(results):
+                # These are the members outside the majority, or without one, the ID 0,
+                # which stands for the whole cluster.
                 corrupt |= self.differences.blames[aspect].alarm_members()
             self._corruption.raise_alarms(corrupt, {"index": index})
 
 
 def _corrupt_aspects(results: Mapping[int, Matches]) -> set[str]:
-    """Return the aspects that differ, and that justify an alarm."""
+    """Return the aspects that differ, except those that can in a healthy cluster."""
     different = {name for each in results.values() for name in each if not each[name]}
     return different - HARMLESS_ASPECTS

@@ -12,8 +12,8 @@ Invariants:
 
 1. A difference stands until that aspect has been compared again, or the peer has been
    removed. A peer that is down does not clear it.
-2. Each aspect is judged by itself (``blame``), so that a difference between all members
-   in one does not hide the odd member in another.
+2. Each aspect is judged by itself, so that a difference between all members in one does
+   not hide the odd member in another. ``blame`` returns an aspect's odd members.
 3. Checksums change with every write, so only the sides are kept. Peers are on one side
    if they had the same checksum when they were last compared together.
 """
@@ -66,9 +66,12 @@ class Differences:
         self._reported: dict[int, str] = {}
         """The message for each odd member."""
         self.compared_at: dict[int, float] = {}
-        """The Unix time of each peer's last comparison."""
+        """The Unix time of each peer's last comparison. It is also a metric."""
         self.blames: dict[str, Blame] = {}
-        """For each aspect, the odd members. This member may be among them."""
+        """For each aspect, the odd members. This member may be among them.
+
+        ``check`` raises the CORRUPT alarm for them, if that is enabled.
+        """
 
     @property
     def odd_members(self) -> set[int]:
@@ -76,7 +79,11 @@ class Differences:
         return set(self._reported)
 
     def in_majority(self, member: int) -> InMajority:
-        """Return whether a member is in the majority, for each aspect that has one."""
+        """Return whether a member is in the majority, for each aspect that has one.
+
+        A member that is not stops serving (``quarantine``). So this omits the
+        ``HARMLESS_ASPECTS``, which can differ between healthy members.
+        """
         replica = self._replica
         voters = replica.voter_ids()
         in_majority: InMajority = {}

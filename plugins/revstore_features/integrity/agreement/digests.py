@@ -39,9 +39,9 @@ UNFINISHED_MAX = 16
 
 
 class Aspect(StrEnum):
-    """The parts of a digest.
+    """The names of a digest's numbers.
 
-    Members compare the parts that have the same name. So a release that computes one
+    Members compare the numbers that have the same name. So a release that computes one
     differently must rename it, or its data would seem to differ during an upgrade.
     """
 
@@ -101,7 +101,7 @@ class Digests:
         """The digests at the recent markers, by index."""
         self._unfinished = 0
         self.marker_index = 0
-        """The index of the last marker that was applied, or 0."""
+        """The index of the last applied marker, or 0. ``check`` compares there next."""
         replica.events.alarm_applied.add(self._on_alarm)
         replica.calls.serve(DIGEST, self._serve)
 
@@ -111,6 +111,7 @@ class Digests:
         Raises: StorageError.
         """
         replica = self._replica
+        # While a large entry or a snapshot is half applied, the state is at no index.
         is_between_entries = not replica.installing and not self._applier.is_mid_entry
         if index in self._marked:
             self._marked[index].when_ready(done)
@@ -120,6 +121,7 @@ class Digests:
             done({})
 
     def _on_alarm(self, request: rpc_pb2.AlarmRequest) -> None:
+        """Take a digest if the applied alarm request is a marker."""
         if request != MARKER or self._replica.is_only_member:
             return
         self.marker_index = self._replica.applied
@@ -193,14 +195,15 @@ class Digests:
         schedule = self._replica.shell.schedule
         sums = KeySums(store.revision, store.compact_revision)
         if store.layers.base == store.revision:
-            # Everything is flushed, so the backend has the sums for this revision.
+            # ``base`` is the backend's revision. So everything is flushed, and the
+            # backend's running sums are those of this revision.
             sums.read(checked_view(store.layers.snapshot))
             schedule(partial(done, sums))
             return
         # Some changes are only in memory, and the running sums cover only the backend.
         # The next flush fills in ``sums``, and subtracts the changes after our revision.
         store.layers.active.key_sums.append(sums)
-        store.layers.active.dirty = True
+        store.layers.active.dirty = True  # Otherwise, the flush might be skipped.
 
         def collect() -> None:
             if sums.is_read:

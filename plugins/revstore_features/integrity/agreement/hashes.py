@@ -64,6 +64,7 @@ class HashCheck:
         self._is_running = False
         self._due_at = 0.0
         self._last_revision = 0
+        """The store's revision when the last comparison began."""
         self._was_refused = False
         """True if a peer sent no hash when a specific revision was last requested."""
         self._suspects: dict[int, set[str]] = {}
@@ -99,6 +100,7 @@ class HashCheck:
             self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
             self._reads.read(partial(self._finish, start, result))
 
+        # The peers first apply ``start.applied``, and we read afterwards (invariant 2).
         request = HashRequest(revision, start.applied, must_catch_up=True)
         self._corruption.collect_hashes(request, peers, on_compared)
 
@@ -121,10 +123,11 @@ class HashCheck:
         """Return the results for the aspects that are comparable (invariant 2)."""
         store = self._replica.store
         local = result.local_report
+        # ``missing``: the peer has caught up, and still lacks the requested revision.
         if peer.missing or not start.revision <= peer.revision <= store.revision:
             return {Aspect.REVISION: False}
         matches: dict[str, bool] = {Aspect.REVISION: True}
-        is_specific = result.revision != CURRENT
+        is_specific = result.revision != CURRENT  # That is the requested revision.
         if is_specific and store.compact_revision >= result.revision:
             # A compaction has reached the requested revision meanwhile. The peer may
             # have sent its cached hash, which comes with the compact revision from

@@ -37,10 +37,10 @@ ASPECTS = (
     Aspect.USERS,
     Aspect.ROLES,
 )
-"""The parts of the data that must be equal.
+"""The aspects of the data that must be equal. Each has its own checksum.
 
-The other parts can differ between healthy etcd members. For example, each member of etcd
-3.4 salts a password by itself.
+The others can differ between healthy etcd members. For example, each member of etcd 3.4
+salts a password by itself.
 """
 
 
@@ -63,9 +63,10 @@ class MigrationCheck(Component):
         if not self._has_passed:
             await _wait_for_equal_majority(self._replica, self._digest_check)
             self._has_passed = True
-        try_note(self._files, layout.MIGRATED, None)
+        try_note(self._files, layout.MIGRATED, None)  # Deletes the file.
 
     def withholds_snapshot(self, member: int) -> bool:
+        """Return True to keep the leader from sending a snapshot to ``member``."""
         if self._has_passed:
             return False
         if member not in self._lagging:

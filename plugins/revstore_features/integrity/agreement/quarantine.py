@@ -9,9 +9,10 @@ majority can be wrong.
 Invariants:
 
 1. A member enters quarantine only if a majority of the voters agree on an aspect, and it
-   has another value. So a single aspect never takes a majority out of service.
-2. The member goes on voting and storing entries, because its log is not in doubt. A
-   needless quarantine therefore costs the cluster no vote.
+   has another value. So each aspect takes at most a minority out of service. Several
+   aspects can add up to more, if each has other members that differ.
+2. The member goes on voting in elections and storing entries, because its log is not
+   in doubt. A needless quarantine therefore does not weaken Raft's quorum.
 3. The quarantine lasts across restarts, until a majority has this member's value.
    Peers that are down neither cause nor end it.
 """
@@ -35,7 +36,9 @@ from revstore_member.state.requests import OnResponse
 LOG = logs.get(__name__)
 
 VERDICT_CALL = "Votes"
-"""The peer call by which a leader tells a follower whether it is in the majority."""
+"""The peer call of ``Quarantine.inform``. Despite its name, it concerns no election."""
+NOTE = layout.OUTVOTED
+"""The file that exists during a quarantine. It lists the aspects that differ."""
 ADVICE = (
     "Save its data with 'snapshot save'. Then remove it from the cluster, delete its data "
     "directory and add it again. To keep its data instead, stop the other members and "
@@ -58,7 +61,7 @@ class Quarantine:
         """The aspects in which the majority has other data; empty while in service."""
         if replica.has_external_log:
             replica.calls.serve(VERDICT_CALL, self._serve_verdict)
-        if (note := files.read_note(layout.OUTVOTED)) is not None:
+        if (note := files.read_note(NOTE)) is not None:
             names = set(note.decode(errors="replace").split()).intersection(Aspect)
             # The file is empty if the disk was full when it was written. The quarantine
             # must hold anyway, so assume that the keys differed.
@@ -73,9 +76,10 @@ class Quarantine:
         self._adopt(differences.in_majority(replica.member_id))
 
     def inform(self, differences: Differences, peers: Collection[int]) -> None:
-        """As the leader, tell the followers whether they are in the majority.
+        """With an external log (PostgreSQL), send each follower its verdict.
 
-        With an external log (PostgreSQL), they cannot compare with each other.
+        Such followers reach only the leader, so they cannot find the majority by
+        themselves. The leader calls this to tell them whether they are in it.
         """
         for peer in peers:
             body = msgspec.json.encode(differences.in_majority(peer))
@@ -105,10 +109,11 @@ class Quarantine:
             return
         self._aspects = frozenset(aspects)
         note = " ".join(sorted(aspects)).encode()
-        try_note(self._files, layout.OUTVOTED, note or None)
+        try_note(self._files, NOTE, note or None)
         self._announce()
 
     def _announce(self) -> None:
+        """Log the state, and put it into effect: a mismatch stops the replica's service."""
         replica = self._replica
         if not self._aspects:
             LOG.warn("a majority has this member's data, so it serves again")

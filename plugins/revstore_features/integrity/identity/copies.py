@@ -78,17 +78,20 @@ class CopyCheck:
         """True once this process is known to be the original."""
         self._ask_at = -inf
         self._remind_at = -inf
-        self._is_called = False
-        replica.events.peer_connected.add(self._on_called)
+        self._was_dialed = False
+        """True once a peer has connected to this process."""
+        replica.events.peer_connected.add(self._on_dialed)
+        # Connect to no peer. ``replica.may_be_copy`` is True until ``release_links``.
         replica.hold_links()
 
-    def _on_called(self, member: int) -> None:
-        self._is_called = True
+    def _on_dialed(self, member: int) -> None:
+        self._was_dialed = True
 
     async def run_once(self) -> None:
         """Take the next step. Raises: StorageError."""
         replica = self._replica
-        # After --force-new-cluster, wait until the member list shows the removals.
+        # After --force-new-cluster, wait until the member list shows the removals. Only
+        # then does the member count as alone.
         if self._is_settled or replica.forks.is_forcing:
             return
         found = self._local_findings()
@@ -103,22 +106,24 @@ class CopyCheck:
 
     def _local_findings(self) -> CopyFindings:
         replica = self._replica
+        # At a first start, the member list may still be empty. ``is_standalone`` then
+        # goes by --initial-cluster.
         is_alone = replica.member_ids == [replica.member_id] or replica.is_standalone()
         return CopyFindings(
             self._flags,
             self._recorded,
             self._listed_urls(),
-            is_called=self._is_called,
+            was_dialed=self._was_dialed,
             is_alone=is_alone,
-            is_forced=replica.settings.force_new_cluster,
-            has_called_peers=not replica.may_be_copy,
+            unlisted_urls_mean_copy=replica.settings.force_new_cluster,
+            has_dialed_peers=not replica.may_be_copy,
         )
 
     def _listed_urls(self) -> frozenset[str]:
         """Return the URLs at which the peers expect this member."""
         replica = self._replica
         member = replica.cluster.member(replica.member_id)
-        if member is None:
+        if member is None:  # For example, a new log has yet to receive the list.
             return self._recorded.peer_urls
         return frozenset(member.raft_attributes.peer_urls)
 
@@ -177,7 +182,10 @@ class CopyCheck:
         try_note(self._files, layout.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
-        """Propose a 'member update'. The next ``run_once`` sees its result."""
+        """Propose a 'member update', once this only member has elected itself.
+
+        The next ``run_once`` sees the result.
+        """
         replica = self._replica
         if replica.is_leader:
             urls = tuple(replica.settings.peer_urls)

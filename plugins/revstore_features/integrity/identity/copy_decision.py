@@ -70,7 +70,10 @@ class GivenFlags(NamedTuple):
         )
 
     def applied_to(self, recorded: RecordedFlags) -> RecordedFlags:
-        """Return the record for a run as the original. Absent flags keep their values."""
+        """Return the record for a run as the original, which clears ``is_copy``.
+
+        Absent flags keep their recorded values.
+        """
         return RecordedFlags(
             self.token or recorded.token, self.peer_urls or recorded.peer_urls
         )
@@ -99,22 +102,28 @@ class CopyFindings(NamedTuple):
     listed_urls: frozenset[str]
     """This member's URLs in the member list."""
     responder: Responder = Responder.NONE
-    is_called: bool = False
+    was_dialed: bool = False
     """A peer has connected to this process."""
     is_connected_elsewhere: bool = False
-    """A peer has a connection to a process with this member's ID."""
+    """A peer has a connection to some process with this member's ID.
+
+    Unless ``was_dialed``, that process is another one.
+    """
     is_alone: bool = False
     """The member list has no other member."""
-    is_forced: bool = False
-    """This start has ``--force-new-cluster``."""
-    has_called_peers: bool = False
+    unlisted_urls_mean_copy: bool = False
+    """Turns on row 5. An open member sets it if it has ``--force-new-cluster``.
+
+    ``force_decision.runs_on_copy`` is more cautious, since the flag may be left over.
+    """
+    has_dialed_peers: bool = False
     """This process has begun to connect to its peers."""
 
     @property
     def is_certain(self) -> bool:
         """True in rows 1 and 2, which need no status request."""
         own_urls = self.flags.peer_urls or DEFAULT_FLAGS.peer_urls
-        return self.is_called or (self.is_alone and self.listed_urls == own_urls)
+        return self.was_dialed or (self.is_alone and self.listed_urls == own_urls)
 
 
 class CopyAction(StrEnum):
@@ -131,6 +140,10 @@ class CopyVerdict(NamedTuple):
     """The record to keep for later decisions."""
     reason: str = ""
     """The evidence that the process is a copy; empty for the original."""
+
+    @property
+    def is_copy(self) -> bool:
+        return bool(self.reason)
 
 
 def decide_copy(found: CopyFindings) -> CopyVerdict:
@@ -152,7 +165,7 @@ def decide_copy(found: CopyFindings) -> CopyVerdict:
         # asking, unless there are no peers that a copy could disturb.
         action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
         return CopyVerdict(action, as_original)
-    if found.has_called_peers:
+    if found.has_dialed_peers:
         # It was presumed to be the original, and its connections displace the real
         # one's. Exiting closes them. At its next start, it finds the evidence first,
         # and waits.
@@ -177,7 +190,8 @@ def _find_evidence(found: CopyFindings, record: RecordedFlags) -> str:
     place = ", ".join(sorted(found.listed_urls))
     if record.is_copy:
         return f"another process with its ID has been found at {place}"
-    if found.is_forced and flags.has_none_of(found.listed_urls):
+    if found.unlisted_urls_mean_copy and flags.has_none_of(found.listed_urls):
+        # This is how an operator makes a cluster of its own out of a copy.
         return f"it was forced at other URLs than {place}"
     # One change alone proves nothing: an original can move, or get a new token.
     has_moved = flags.has_none_of(record.peer_urls | found.listed_urls)

@@ -82,8 +82,9 @@ def decide_force(found: ForceFindings) -> ForceAction:
 
 
 def find_peer_state(statuses: Sequence[PeerStatus], member_id: int) -> PeerState:
-    """Summarize the responses of the other members."""
-    # A member that has lost its log knows no voters, and cannot vote.
+    """Summarize the responses of the other members. ``member_id`` is our own."""
+    # A member that has lost its log cannot vote. It reports no ``voter_sets``, because
+    # it has lost the member list too.
     with_log = [status for status in statuses if status.voter_sets]
     running = {status.member_id for status in with_log}
     if any(status.is_leader or status.is_quorum(running) for status in with_log):
@@ -94,7 +95,7 @@ def find_peer_state(statuses: Sequence[PeerStatus], member_id: int) -> PeerState
 
 
 def runs_on_copy(
-    flags: GivenFlags,
+    given: GivenFlags,
     recorded: RecordedFlags,
     age: FlagAge,
     statuses: Sequence[PeerStatus],
@@ -102,16 +103,22 @@ def runs_on_copy(
 ) -> bool:
     """Return whether this process runs on a copy of a member's data directory.
 
-    This applies ``decide_copy`` to a process that has not opened its peer port yet. Any
-    sign of its member ID in ``statuses`` therefore comes from another process.
+    ``given`` has the cluster token and the peer URLs of this start, and ``recorded``
+    those of the directory's last run. This process has not opened its peer port yet, so
+    any sign of its member ID in ``statuses`` comes from another process.
+
+    A copy always obeys ``--force-new-cluster``. Mistaking the original for a copy would
+    thus split the cluster at an ordinary restart, if the flag is left over. So the two
+    signs that can mislead count only if the operator has just changed something.
     """
-    # A peer's connection to our member ID normally leads to the original. But if this
-    # member has just crashed, it may be the dead connection to its previous process. A
-    # copy always obeys the flag, so with a leftover one, that mistake would split the
-    # cluster at an ordinary restart.
+    is_flag_new = age is FlagAge.NEW
+    # The first sign: a peer has a connection to our member ID. That normally leads to
+    # the original, but it may be the dead connection to our own crashed process.
     is_connected = any(status.is_connected_to(member_id) for status in statuses)
-    if is_connected and age is FlagAge.NEW:
+    if is_connected and is_flag_new:
         return True
+    # The second sign: the peers' member lists have URLs for our ID, and none is ours.
+    # But after 'member update', an original can keep its outdated URLs for good.
     listed_urls = frozenset(
         url
         for status in statuses
@@ -119,18 +126,16 @@ def runs_on_copy(
         if member.id == member_id
         for url in member.peer_urls
     )
-    # Row 5 of ``decide_copy`` takes a forced member for a copy if its URLs are not the
-    # listed ones. But after 'member update', an original can run with outdated URLs in
-    # its flags for good. So use that row only if a peer has listed our URLs, and the
-    # operator has just added the flag or changed the URLs.
-    has_new_flags = age is FlagAge.NEW or flags.has_none_of(recorded.peer_urls)
-    may_judge_by_urls = bool(listed_urls) and has_new_flags
+    are_urls_new = given.has_none_of(recorded.peer_urls)
+    unlisted_urls_mean_copy = bool(listed_urls) and (is_flag_new or are_urls_new)
+    # ``decide_copy`` tests that sign, and the reliable ones: the original responds, or
+    # did so at an earlier start, or both the token and the URLs have changed.
     has_original = any(status.member_id == member_id for status in statuses)
     found = CopyFindings(
-        flags,
+        given,
         recorded,
         listed_urls,
         Responder.ORIGINAL if has_original else Responder.NONE,
-        is_forced=may_judge_by_urls,
+        unlisted_urls_mean_copy=unlisted_urls_mean_copy,
     )
-    return bool(decide_copy(found).reason)  # Only the verdict on a copy has a reason.
+    return decide_copy(found).is_copy

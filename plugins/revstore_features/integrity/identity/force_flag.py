@@ -55,12 +55,12 @@ class ForceFlag:
     """The check for a start that has the flag."""
 
     def __init__(
-        self, settings: MemberSettings, files: Files, record: ForceRecord
+        self, settings: MemberSettings, files: Files, force_record: ForceRecord
     ) -> None:
-        """``record`` says whether the last start had the flag too."""
+        """``force_record`` says whether the last start had the flag too."""
         self._settings = settings
         self._files = files
-        self._record = record
+        self._force_record = force_record
 
     async def takes_effect(self, messenger: Messenger) -> bool:
         """Return whether the member removes its peers at this start.
@@ -70,7 +70,7 @@ class ForceFlag:
         files = self._files
         # This file has the member's IDs and its peers' URLs from its last run.
         contacts = read_note(files, layout.CONTACTS, Contacts)
-        if files.is_empty() or contacts is None or not contacts.peer_urls:
+        if files.lacks_member() or contacts is None or not contacts.peer_urls:
             return True  # There is no cluster to split.
         found = await self._wait_for_peers(messenger, contacts)
         action = decide_force(found)
@@ -78,7 +78,8 @@ class ForceFlag:
             raise ConfigError(REFUSAL)
         if action is ForceAction.IGNORE:
             self._report_ignored(found.peers)
-            self._record.keep_previous()
+            # The next start must judge the flag's age as this one did.
+            self._force_record.keep_previous()
         return action is ForceAction.FORCE
 
     async def _wait_for_peers(
@@ -101,23 +102,26 @@ class ForceFlag:
         return found
 
     async def _ask(self, messenger: Messenger, contacts: Contacts) -> ForceFindings:
-        flags = GivenFlags.of(self._settings)
+        # The cluster token and the peer URLs, at this start and at the last run.
+        given = GivenFlags.of(self._settings)
         recorded = read_note(self._files, layout.DEPLOYMENT, RecordedFlags)
-        recorded = recorded or flags.applied_to(DEFAULT_FLAGS)
+        recorded = recorded or given.applied_to(DEFAULT_FLAGS)
         # If this is a copy, the original may respond at the recorded URLs.
         urls = {*contacts.peer_urls, *recorded.peer_urls}
         statuses = await _ask_cluster(messenger, urls, contacts.cluster_id)
         member_id = contacts.member_id
-        age = self._record.find_age()
+        age = self._force_record.find_age()
         peers = [status for status in statuses if status.member_id != member_id]
         return ForceFindings(
             age,
             find_peer_state(peers, member_id),
-            is_copy=runs_on_copy(flags, recorded, age, statuses, member_id),
+            is_copy=runs_on_copy(given, recorded, age, statuses, member_id),
         )
 
     def _report_ignored(self, peers: PeerState) -> None:
         if peers is PeerState.LOST:
+            # Without a quorum, only a flag from before a reboot is ignored. Deleting the
+            # note makes a start forget that reboot.
             note = self._settings.data_dir / layout.FORCE_FLAG
             LOG.error(
                 "ignoring --force-new-cluster, which is left over from before this "
@@ -134,7 +138,10 @@ class ForceFlag:
 async def _ask_cluster(
     messenger: Messenger, urls: Collection[str], cluster_id: int
 ) -> list[PeerStatus]:
-    """Return the responses of the cluster's members, apart from suspected copies."""
+    """Return the responses of the cluster's members.
+
+    A process that has yet to rule out that it is a copy (``may_be_copy``) is left out.
+    """
     responses = await messenger.ask(sorted(urls), STATUS_REQUEST)
     # A member on etcd's peer protocol responds with its member list instead.
     statuses = (

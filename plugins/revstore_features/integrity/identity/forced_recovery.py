@@ -88,9 +88,12 @@ def had_majority(
 ) -> bool:
     """Return whether the removed members had a working quorum during a recovery.
 
-    They did if one of them has had a leader since before it: for example, for an hour,
-    when the recovery is 10 minutes old. Each duration is measured on one machine, so
-    the clocks need not agree. They also did if one has found that earlier (``splits``).
+    ``majority_s`` is the time for which a member has had a leader. They had a quorum if
+    that exceeds the recovery's age for one of them: for example, an hour against 10
+    minutes. Each duration is measured on one machine, so the clocks need not agree.
+
+    They also had one if they have found that earlier, and saved the recovery's ID (its
+    ``unix_time``) in ``splits``.
     """
     age_s = survivor.unix_time - recovery.unix_time
     # A negative age proves nothing: the survivor's clock has been set back.
@@ -116,8 +119,11 @@ class RecoveryCheck:
         self._can_rejoin = can_rejoin
         self._removal = replica.membership.removal
         self.has_asked = replica.settings.force_new_cluster
-        """True after the first check. A survivor skips it: the operator has chosen its
-        data, whatever its former peers say."""
+        """True after the first check. Until then, ``monitor`` keeps clients waiting.
+
+        A survivor skips it: the operator has chosen its data, whatever its former peers
+        say.
+        """
         self._ignored: dict[int, set[int]] = {}
         """By survivor, the members of its cluster. Their rejections do not count."""
         self._once_connected: set[int] = set()
@@ -138,15 +144,17 @@ class RecoveryCheck:
             if not replica.stopped:
                 self._handle_status(status, own, statuses)
         if not (replica.stopped or replica.installing):
+            # The responses also show whether our cluster's members know of all recoveries.
             sync_records(replica, statuses)
         responded = {status.member_id for status in statuses}
+        # ``hearsay`` has the peers whose rejection our own log has not confirmed.
         for peer in self._removal.hearsay:
             if peer in self._once_connected or peer not in responded:
                 self._verify_rejection(peer)
         self.has_asked = True
 
     def _must_ask(self) -> bool:
-        # ``hearsay`` has the peers whose rejection our own log has not confirmed.
+        # Ask at the start, and while a rejection is unconfirmed.
         if not self.has_asked or self._removal.hearsay:
             return True
         # During a split, keep asking, to notice when an operator has resolved it.
@@ -163,9 +171,9 @@ class RecoveryCheck:
             case PeerKind.MEMBER:
                 self._set_ignored(peer.member_id, set())
                 if peer.identity is not None:
-                    # ``majority_s`` begins at 0 in each process. After a rolling
-                    # restart, all members would thus seem to have been down during a
-                    # recovery, although the quorum was never lost.
+                    # Take over the time for which the peer has had a leader, since ours
+                    # begins at 0 in each process. After a rolling restart, all members
+                    # would otherwise seem to have been down during a recovery.
                     replica.leadership.inherit_majority(peer.identity.majority_s)
             case PeerKind.SUSPECT:
                 pass  # Keep the result of ``_verify_rejection``.
@@ -192,6 +200,7 @@ class RecoveryCheck:
             is_forced_out=True,
             kept_majority=had_majority(recovery, survivor.identity, [own, *removed]),
             can_rejoin=self._can_rejoin,
+            # As in an election, the greater log may have entries that the other lacks.
             has_more=log_end(self._replica.wal) > recovery.log_end,
         )
         verdict = decide(found)
@@ -218,7 +227,7 @@ class RecoveryCheck:
         # read counts only if we have had a quorum since before the first rejection.
         if replica.leadership.majority_s() > self._removal.waited_s():
             replica.read(on_read)
-            replica.shell.request_pump()
+            replica.shell.request_pump()  # Sends the queued read.
 
     def _set_ignored(self, survivor: int, members: set[int]) -> None:
         """Ignore the rejections from a survivor's cluster; an empty set ends that."""
@@ -261,6 +270,7 @@ class RecoveryCheck:
         text = f"member {survivor:x} was forced into a new cluster without this member"
         if verdict is Verdict.REJOIN:
             LOG.warn(f"{text}, which has nothing that it lacks, and starts over")
+            # The member stops. With --auto-membership, its next start joins as a new one.
             self._removal.complete()
             return
         if found.has_more:

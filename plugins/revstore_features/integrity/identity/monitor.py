@@ -55,7 +55,8 @@ class IdentityMonitor(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         replica = self._replica
-        # A peer says that this member was removed, and the log has not confirmed it.
+        # A peer says that this member was removed, and the log has not confirmed it. The
+        # member then either stops, or ``RecoveryCheck`` finds that claim to be void.
         is_rejected = bool(replica.membership.removal.hearsay)
         return self._recovery.has_asked and not replica.may_be_copy and not is_rejected
 
@@ -79,7 +80,8 @@ class IdentityMonitor(Component):
         """Return the facts that this member reports for its peers' checks."""
         replica = self._replica
         record = replica.store.recoveries
-        # A peer computes a recovery's age with our clock, so report only our own.
+        # A peer computes a forced recovery's age from ``unix_time``, which is our clock.
+        # So it may use only those that this member has made and timed.
         own = tuple(
             each for each in record.forced if each.survivor == replica.member_id
         )
@@ -91,5 +93,6 @@ class IdentityMonitor(Component):
             own_recoveries=own,
             majority_s=replica.leadership.majority_s(),
             splits=record.splits,
+            # For ``record_sync``. All members have the same restores anyway.
             recoveries=replace(record, restores=()),
         )

@@ -28,13 +28,14 @@ def sync_records(replica: Replica, peers: Sequence[PeerStatus]) -> None:
     records = [
         peer.identity.recoveries
         for peer in peers
-        if peer.identity and peer.identity.recoveries
+        if peer.identity and peer.identity.recoveries  # Older releases report none.
         if _is_in_our_cluster(replica, peer)
     ]
     # Peers report their records without the restores, which all members have anyway.
     records.append(replace(replica.store.recoveries, restores=()))
     merged = reduce(Recoveries.merged_with, records)
     if any(record != merged for record in records):
+        # This adds it to our record, and delays serving until the log has it too.
         replica.recovery_record.share(merged)
 
 

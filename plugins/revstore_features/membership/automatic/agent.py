@@ -82,6 +82,7 @@ class MembershipAgent(Component):
             Seat(member.ID, member.name, tuple(member.peerURLs), member.isLearner)
             for member in replica.members()
         )
+        # A member that began with an empty log may vote only once it has caught up.
         can_vote = replica.rebuild.is_durable
         return Report(
             token=self._settings.cluster_token,
@@ -112,7 +113,9 @@ class MembershipAgent(Component):
             # would change the original's member list.
             return None
         own = self.describe()
-        if self._changes.take_report_request():
+        if self._changes.take_need_for_reports():
+            # A process was refused because no roster that we know has its URL. Another
+            # member's roster may have it, so fetch those for its next attempt.
             self._changes.set_member_reports(await self._ask_members(own))
         if self._find_duty(own) is Duty.PING_FOUNDER:
             await self._update_may_promote(own)
@@ -170,11 +173,12 @@ class MembershipAgent(Component):
         as another.
 
         A refuses that restore if the archive shows that it has peers. So B and C stay
-        learners until ``would_restore_alone`` finds that there, and returns False. For
-        a member with other flags, ``would_restore_alone`` is None.
+        learners until the archive does, and ``would_restore_alone`` returns False. For
+        a member with other flags than A's, ``would_restore_alone`` is None.
         """
         if self._would_restore_alone is not None:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)
+            # That call reads the archive, so make it only if there is a learner to promote.
             self._may_promote = is_growing and not await self._would_restore_alone()
 
     async def _ping_founder(self, own: Report) -> None:
@@ -186,7 +190,8 @@ class MembershipAgent(Component):
         founder_urls = own.roster[decision.founder(own.roster)]
         is_founder = founder_urls == own.urls
         if is_founder or self._is_connected(own.find(founder_urls)):
-            # Any other member may have a roster in which it is the founder.
+            # Our roster's founder is in the cluster. But any other member may have a
+            # roster in which it is the founder.
             away = [seat for seat in own.seats if not self._is_connected(seat)]
             urls = tuple(url for seat in away for url in seat.urls)
         else:
@@ -214,7 +219,10 @@ class MembershipAgent(Component):
     # ----- queries
 
     def on_question(self, question: bytes) -> bytes:
-        """Respond to a query, or return nothing if it is not for this cluster."""
+        """Respond to a ``Query``, or return nothing if it is not for this cluster.
+
+        A *question* is the peer transport's term for a request that needs no member ID.
+        """
         replica = self._replica
         query = decode(question, Query)
         if query is None or query.token != self._settings.cluster_token:

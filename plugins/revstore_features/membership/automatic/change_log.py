@@ -55,7 +55,10 @@ def make_logger(
 
 
 def _find_urls(replica: Replica, change: MemberChange) -> dict[str, str]:
-    """Return the URLs that a change has stored, and the ID of their member."""
+    """Return log fields with the URLs that a change has stored, and their member's ID.
+
+    A request to add a member has no ID, so look that up by the URLs.
+    """
     for member in replica.members():
         if not set(member.peerURLs).isdisjoint(change.peer_urls):
             urls = show_name(",".join(member.peerURLs))

@@ -11,7 +11,7 @@ The first row that matches applies:
     this member is not the leader                    refused
     the member list has changed since the request    refused
     it has a URL that may not join (``admission``)   refused
-    it is a promotion, and those are on hold         refused
+    it is a promotion, without ``may_promote``       refused
     it concerns the leader itself                    left to the next leader
     otherwise                                        proposed to Raft
 """
@@ -39,10 +39,12 @@ class ChangeHandler:
         self._replica = replica
         self._verifies_peers = verifies_peers
         self._member_reports: list[Report] = []
+        """The other members' reports. Each has its sender's ``--initial-cluster``."""
         self._logged_urls: list[str] = []
+        """The URLs of the last refusal that was logged."""
         self._needs_reports = False
 
-    def take_report_request(self) -> bool:
+    def take_need_for_reports(self) -> bool:
         """Return whether a URL has been refused since the last call.
 
         Another member may have been restarted with that URL in its
@@ -60,7 +62,8 @@ class ChangeHandler:
     def handle(self, own: Report, proposal: Proposal, *, may_promote: bool) -> str:
         """Begin a change, or return the reason against it. ``own`` is our report.
 
-        ``MembershipAgent._update_may_promote`` explains ``may_promote``.
+        ``may_promote`` is False while this leader, if it lost its disk, would restore its
+        archive as a new cluster. Other voters could then go on as a second one.
         """
         change = proposal.change
         if not own.is_leader:
@@ -100,6 +103,8 @@ class ChangeHandler:
 
     def _check_urls(self, own: Report, urls: Collection[str]) -> str:
         """Return the reason against sending data to these URLs, if any."""
+        # A new member receives all data. If passwords protect that, and no certificate
+        # vouches for the requester, some member's --initial-cluster must have its URLs.
         if self._verifies_peers or not self._replica.auth.enabled:
             return ""
         unlisted = admission.unlisted_urls(urls, [own, *self._member_reports])

@@ -7,6 +7,9 @@ founder  the roster's first name in alphabetical order
 seat     an entry in the cluster's actual member list
 survey   one query to each known peer URL; the response is a ``Report``
 own      as an argument, this process's own ``Report``
+empty    said of a process whose directory has no data, and no sign that it ever had any
+healthy  said of a member that has a leader, and is able to vote
+nonce    a random number in the reports of a process, until it runs as a member
 
 A supervisor restarts a process with the same flags, even after it has lost its disk.
 With etcd's static bootstrap, an empty majority would then form a second cluster. Hence
@@ -19,7 +22,7 @@ these rules (docs/design/auto-membership.md):
 4. The same processes must report that in consecutive surveys (``is_confirmed``).
 5. A member without a log takes its old seat, or else a new one as a learner. It may
    have lost a log with which it voted and acknowledged entries. So it neither votes nor
-   acknowledges until that is safe (``damage.rebuild``).
+   acknowledges until the others have committed its new log's ID (``damage.rebuild``).
 6. A learner is promoted once it has caught up durably.
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it. A
@@ -126,7 +129,8 @@ def decide_start(
 ) -> Wait | Propose | Found | JoinInfo:
     """Return the next step, given the recent surveys with the newest one last.
 
-    The first row that matches applies:
+    ``may_found`` is False with ``--initial-cluster-state existing``. The first row that
+    matches applies:
 
         the newest survey shows                     step
         ------------------------------------------  ---------------------------------
@@ -199,7 +203,10 @@ def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
 
 
 def take_seat(seat: Seat, leader: Report) -> JoinInfo:
-    """Return the IDs to start with, marked as those of a replaced log (rule 5)."""
+    """Return the IDs to start with.
+
+    ``RejoinInfo`` makes the member assume that it has lost an earlier log (rule 5).
+    """
     return RejoinInfo(seat.id, leader.cluster_id)
 
 
@@ -305,7 +312,8 @@ def decide_removal(
 ) -> Wait | Propose | None:
     """Return the next step to remove the members that ``roster`` omits.
 
-    With ``only``, remove just the member with that ID. Return None once they are gone.
+    A member that removes itself passes its ID as ``only``, and leaves the others alone.
+    Return None once there is nothing left to remove.
     """
     reports = _reports(survey)
     if not reports:
@@ -326,9 +334,11 @@ def decide_removal(
     target = min(candidates, key=lambda s: (s.id in healthy, s.id == leader.member_id))
     after_this = [seat for seat in leader.seats if seat != target]
     after_all = [seat for seat in leader.seats if seat not in unwanted]
+    # Check the end result too, so as not to begin a scale-down that cannot be finished.
     is_safe = keeps_quorum(after_this, healthy) and keeps_quorum(after_all, healthy)
     if not is_safe and not target.is_learner:
         return Wait("too few of the members that stay are healthy; start them")
+    # If the target is the leader, it first hands over to one of these.
     successors = (s.id for s in after_all if s.id in healthy and not s.is_learner)
     change = MemberChange(MemberChangeKind.REMOVE, target.id)
     return Propose(leader, Proposal(change, leader.seats, next(successors, 0)))

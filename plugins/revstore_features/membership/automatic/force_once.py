@@ -9,12 +9,13 @@ whether it forces or not. The first row that matches applies:
     --------------------------------------------------  ---------------------------
     has used up this number, or a higher one            ignored
     has an unreadable ``forced``                        ignored
-    is new or restored (see below)                      ignored
+    has no data that a member has run on (see below)    ignored
     otherwise                                           obeyed, unless the peers
                                                         have a leader
 
 A member that loses its disk loses ``forced`` too, while the flag may still be in its
-configuration. So on a new directory, a number that was used long ago would look unused.
+configuration. So a number that was used long ago would look unused, both in an empty
+directory and in one that has just been restored from a backup.
 """
 
 from __future__ import annotations
@@ -39,13 +40,14 @@ MEMBER_FILES = (
     layout.FORCE_FLAG,
     layout.MIGRATED,
 )
-"""A directory with none of these files has never been a member's."""
+"""Signs that a member has run on the data, perhaps as etcd. A restore creates none."""
 
 
 class ForceRequest:
-    """The flag's state in a data directory. The number 0 means that it is absent."""
+    """The flag's state in a data directory."""
 
     def __init__(self, files: Files, number: int) -> None:
+        """``number`` is the flag's value, or 0 if this start does not have the flag."""
         self._files = files
         self._number = number
         used = read_note(files, layout.FORCED, int)
@@ -75,13 +77,17 @@ class ForceRequest:
 
 
 def _has_run(files: Files) -> bool:
-    """Return whether the directory has data that a member has worked with."""
+    """Return whether the directory has data that a member has run on."""
     has_notes = any(files.read_note(name) is not None for name in MEMBER_FILES)
-    return has_notes and not files.is_empty()
+    # The notes can outlast the data, for example if a repair has moved that away.
+    return has_notes and not files.lacks_member()
 
 
 async def is_quorum_lost(settings: MemberSettings, messenger: Messenger) -> bool:
-    """Return False if the cluster has recovered since the operator set the flag."""
+    """Return True if no peer reports a leader in ``LEADERLESS_SURVEYS`` rounds.
+
+    If one does, the cluster works, and obeying the flag would split it.
+    """
     query = Query(settings.cluster_token, own_urls(settings))
     poller = PeerPoller(settings, messenger, query)
     for _ in range(LEADERLESS_SURVEYS):

@@ -54,21 +54,32 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """Its peer URLs."""
     roster: Roster
     nonce: int = 0
-    """A random number that identifies a process until it runs as a member."""
+    """A random number that identifies a process until it runs as a member; then 0.
+
+    It shows that two surveys have reached the same process, with no restart between.
+    """
     is_empty: bool = False
-    """Its data directory has no data, and no sign that it ever had any."""
+    """Its data directory has no data, and no sign that it ever had any.
+
+    A cluster is created only if all processes report this.
+    """
     member_id: int = 0
     """0 until it runs as a member."""
     cluster_id: int = 0
-    """Until it runs as a member, that of its data directory's former member, or 0."""
+    """A member's cluster. For another process, its directory's former cluster, or 0."""
     seats: tuple[Seat, ...] = ()
+    """The member list, as this member knows it."""
     is_leader: bool = False
     is_healthy: bool = False
-    """The member has a leader, and could vote even after a power failure."""
+    """The member has a leader and working storage, and may vote.
+
+    A member that has joined with an empty log may vote only once it has caught up, and
+    reports that only once it is durable. Promotions and removals depend on this field.
+    """
     rejects_sender: bool = False
     """The query's ``member_id`` has been removed from the cluster."""
     refusal: str = ""
-    """The reason why the query's change was not proposed."""
+    """The reason why the query's ``proposal`` was refused, if it was."""
 
     def find(self, urls: Collection[str]) -> Seat | None:
         """Return the seat that has one of these URLs."""
@@ -76,11 +87,11 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """A membership change for the leader to make."""
+    """A request to the leader for a membership change. It is not yet a Raft entry."""
 
     change: MemberChange
     seats: tuple[Seat, ...]
-    """The member list that the change was decided on."""
+    """The member list that the sender saw. The leader refuses if its own differs."""
     successor: int = 0
     """The member that takes over if the change removes the leader, or 0."""
 

@@ -37,16 +37,21 @@ def removed_identity(files: Files) -> Contacts | None:
 
 
 def needs_identity(files: Files) -> bool:
-    """Return whether a start must begin with ``Newcomer.run``."""
-    return files.is_empty() or files.is_set_aside() or bool(removed_identity(files))
+    """Return whether a start must begin with ``Newcomer.run``.
+
+    It must if the directory has no member, if an interrupted repair has moved its log
+    away (``is_set_aside``), or if its member has been removed from the cluster.
+    """
+    return files.lacks_member() or files.is_set_aside() or bool(removed_identity(files))
 
 
 def opening_settings(
     settings: MemberSettings, outcome: Found | JoinInfo | None
 ) -> MemberSettings:
-    """Return the settings to open the member with. ``outcome`` is None if it has data.
+    """Return the settings to open the member with.
 
-    They never bootstrap all of ``--initial-cluster`` at once, as etcd would.
+    ``outcome`` is the result of ``Newcomer.run``, or None for a member that has data.
+    The settings never bootstrap all of ``--initial-cluster`` at once, as etcd would.
     """
     if not isinstance(outcome, Found):
         # A member that joins has no data to force a new cluster with.
@@ -75,8 +80,8 @@ class Newcomer(PeerHandler):
         # --force-new-cluster does not prevent founding: if all members are empty, there
         # is no data to force, so the flag is only a leftover.
         self._may_found = settings.initial_cluster_state == "new"
-        # A directory that once had a member is not reported as empty. Its cluster
-        # exists, so no process may create another.
+        # A cluster is created only if all processes report ``is_empty``. So do not
+        # report that if the directory once had a member, whose cluster exists.
         former = removed_identity(files)
         former = former or read_note(files, layout.CONTACTS, Contacts)
         self._own = Report(
@@ -118,7 +123,7 @@ class Newcomer(PeerHandler):
     def _clear_directory(self) -> None:
         """Make way for the new member, without deleting a former member's data."""
         files = self._files
-        if files.is_set_aside() or not files.is_empty():
+        if files.is_set_aside() or not files.lacks_member():
             files.set_aside(keep_log=False)
             LOG.warn("moved the former member's files to the subdirectory 'damaged'")
         # Delete the notes last. If a crash left the old log without ``removed.json``,

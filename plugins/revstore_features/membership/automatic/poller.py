@@ -46,7 +46,7 @@ class PeerPoller:
         self._urls = roster_urls(settings.initial_cluster)
         self._remind_at = -inf
         self.obstacle = ""
-        """The reason for the latest wait."""
+        """The reason for the latest wait, for a caller that gives up to report."""
 
     def include(self, urls: Iterable[str]) -> None:
         """Add URLs to all later surveys."""

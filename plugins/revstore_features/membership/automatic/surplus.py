@@ -35,8 +35,8 @@ async def remove_surplus(
     Return the reason for giving up, or an empty string on success.
 
     If all members that respond are empty, they may be about to create the cluster. With
-    ``awaits_founding``, wait for that until the timeout. Without it, give up after
-    ``ALL_EMPTY_SURVEYS``.
+    ``awaits_founding``, wait for that until the timeout. A caller that knows that their
+    flags rule it out passes False, to give up after ``ALL_EMPTY_SURVEYS``.
     """
     poller = PeerPoller(settings, messenger, Query(settings.cluster_token))
     deadline = messenger.clock.now() + timeout_s

@@ -40,6 +40,7 @@ class Forks(Component):
         self._started_over: set[int] = set()
         """The members whose log ID differs from the member list (cause 1)."""
         self._reported: set[int] = set()
+        """Those among them that have been logged."""
         self._forced_index = forced_index
         """Reset to 0 once ``_forced_out`` is known."""
         self._forced_out: frozenset[int] = frozenset()
@@ -47,7 +48,10 @@ class Forks(Component):
 
     @property
     def is_forcing(self) -> bool:
-        """True until this member has applied the removals of ``--force-new-cluster``."""
+        """True until this member has applied the removals of ``--force-new-cluster``.
+
+        Its member list still has the former peers then, so the check for copies waits.
+        """
         return self._progress.applied < self._forced_index
 
     def admits(self, message: Message) -> bool:
@@ -81,6 +85,7 @@ class Forks(Component):
             # We have yet to apply the entry that publishes this member's log ID. Until
             # then, any ID matches, so check again at the next message.
             self._checked_log_ids.pop(member, None)
+        # The ID of a log that a repair has created always matches.
         if matches_published(cluster, member, log_id):
             self._started_over.discard(member)
         else:

@@ -61,13 +61,18 @@ class RecoveryRecord(Component):
         """True while a peer's record may lack a recovery that this member's has."""
 
     def may_serve(self) -> bool:
+        """Return False until both kinds of addition have been applied."""
         return not self._must_share and self._pending_restore() is None
 
     def tick(self, now: float) -> None:
         self.propose_if_due()
 
     def share(self, other: Recoveries) -> None:
-        """Add another record's forced recoveries to ours, and then to every member's."""
+        """Add another record's forced recoveries to ours, and then to every member's.
+
+        A starting member calls this if its peers' records differ from its own. That
+        happens if one has run a release that ignores the additions.
+        """
         add_forced_recoveries(self._store, other)
         self._must_share = True
         self.propose_if_due()
@@ -102,8 +107,9 @@ class RecoveryRecord(Component):
         def on_result(result: ApplyResult | ApiError) -> None:
             is_applied = isinstance(result, ApplyResult)
             if is_applied:
-                # The entry is durable, but that is not enough: after a restart, the
-                # checks read the record from the backend before the log is replayed.
+                # The entry is durable, but that is not enough. To decide whether it may
+                # serve, a restarting member reads the record from its backend, before it
+                # has replayed its log.
                 self._flusher.sync_soon()
             done(is_applied)
 

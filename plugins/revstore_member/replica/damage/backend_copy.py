@@ -4,7 +4,7 @@ This is the repair for a member whose log is intact. A peer's backend holds only
 committed entries, so any peer can send it, even without a leader or a quorum.
 
 The snapshot goes to the member's *inbox*, a file from which the next start installs it.
-``commit`` then records it in the log, as Raft does for a snapshot from the leader.
+``finalize`` then records it in the log, as Raft does for a snapshot from the leader.
 """
 
 from __future__ import annotations
@@ -25,11 +25,15 @@ from revstore_member.state.snapshot.reader import SnapshotReader, verify_snapsho
 
 
 class BackendCopy:
-    """A ``SnapshotReceiver``. Nothing that a start could use changes before ``commit``."""
+    """A ``SnapshotReceiver``, which ``receive_snapshot`` feeds from a peer's stream.
+
+    Nothing that a start could use changes before ``finalize``.
+    """
 
     def __init__(self, wal: Wal, inbox: Inbox, applied: int) -> None:
         """``applied`` is the damaged backend's applied index, or 0 if it is unreadable."""
         self.wal = wal
+        """The member's open log. The repair reads the member's IDs from it."""
         self._inbox = inbox
         log = wal.recovery()
         self._commit_index = max(log.hard_state.commit, log.snapshot.index, applied)
@@ -64,7 +68,7 @@ class BackendCopy:
         # were lost, a salvage might still need it, so delete it only now that a peer
         # offers a replacement.
         self._inbox.clear()
-        return codec.incoming(message, header, b"", self._inbox)
+        return codec.incoming(message, header, token=b"", inbox=self._inbox)
 
     def finish_receiving(self, incoming: IncomingSnapshot) -> bool:
         self._header = incoming.header
@@ -74,16 +78,17 @@ class BackendCopy:
     def discard(self, incoming: IncomingSnapshot) -> None:
         incoming.discard()
 
-    def commit(self) -> None:
+    def finalize(self) -> None:
         """Make the next start install the snapshot: first the inbox, then the log."""
         if self._spool is not None:
             self._spool.commit()
         state = self.wal.recovery().hard_state
         header = self._header
-        # Raise the term to the snapshot's. This log, though intact, may be the new log
-        # of an unfinished rebuild. If the snapshot contains the fence, that rebuild
-        # ends at once, and only our term keeps out leaders from before it (``rebuild``,
-        # rule 2).
+        # Raise the term to the snapshot's. This log, though intact, may be the recent
+        # replacement for a lost one (``rebuild``). Its member has then forgotten its
+        # term, and must not follow a leader from before the entry that published the new
+        # log's ID. If the snapshot contains that entry, the rebuild ends at once, and
+        # only our term keeps such leaders out.
         term = max(state.term, header.term)
         vote = state.vote if term == state.term else 0
         self.wal.append(HardState(term, vote, self._commit_index), [])

@@ -9,7 +9,8 @@ those that have another ID than the published one.
 
 The exception is a *replacement log*, which a repair creates, with an ID that marks it as
 one. A lagging peer may not know the new ID yet, so peers accept its votes. Instead, the
-member itself does not vote until that is safe (``rebuild``).
+member itself does not vote until it has applied the entry that publishes the new ID, and
+so has regained all that it had acknowledged (``rebuild``).
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     if not is_replacement(log_id):
         return False
     if (member := find_peer(cluster, member_id)) is not None:
+        # It has caught up once it has applied the entry that publishes its ID.
         return member.member_attributes.log_id != log_id
     # The member list lacks this member. Either the new log has yet to receive that
     # list, or the member has applied its own removal. In that case, peers that have not
@@ -73,7 +75,8 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
 def has_published(wal: Wal, applied: int, log_id: int) -> bool:
     """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
 
-    The log has then caught up, even though the backend has not.
+    The log has then caught up, even though the backend has not. So it is complete
+    enough for ``--force-new-cluster``.
     """
     index = max(applied + 1, wal.first_index())
     while index <= wal.last_index():
@@ -98,6 +101,7 @@ def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
     request = Publication(
         member_ID=member.ID,
         member_attributes=member.member_attributes,
+        # The request can also switch the rules by which the cluster applies entries.
         rules=Publication.UNCHANGED,
     )
     request.member_attributes.log_id = log_id

@@ -62,16 +62,19 @@ class Contacts(msgspec.Struct, frozen=True):
     cluster_id: int
     peer_urls: tuple[str, ...]
     peers: dict[int, tuple[str, ...]] = {}
-    """The same URLs by member ID. The note's first format lacks this field."""
+    """The same URLs by member ID, for ``connect_to_contacts``. Older notes lack it."""
 
 
 class History(msgspec.Struct, frozen=True):
     """The note ``repairs.json``."""
 
     times: tuple[float, ...] = ()
-    """The Unix times of the recent repairs."""
+    """The Unix times of the recent repairs. After too many, the member gives up."""
     copy_bytes: int = 0
-    """The expected size of the data that the last repair fetches."""
+    """The expected size of the data that the last repair fetches.
+
+    ``repair_files.make_room`` deletes the damaged files if that would not fit.
+    """
 
 
 class Sizes(NamedTuple):
@@ -102,8 +105,8 @@ class Files(Protocol):
         Without ``keep_damaged``, the space of ``damaged`` counts as free.
         """
 
-    def is_empty(self) -> bool:
-        """Return whether the directory has no member."""
+    def lacks_member(self) -> bool:
+        """Return whether the directory has no member's data. It may still have notes."""
 
     def is_set_aside(self) -> bool:
         """Return whether a repair has begun to move the log, and has no new one yet."""
@@ -159,7 +162,10 @@ def try_note(files: Files, name: str, content: bytes | None) -> None:
 
 
 def note_damage(files: Files, damage: Damage, *, was_serving: bool) -> None:
-    """Record the damage that the next start could not find by itself."""
+    """Record the damage that the next start could not find by itself.
+
+    ``was_serving`` means that it was found in a running member, and not by a start.
+    """
     text = f"{damage}".encode(errors="replace")
     if isinstance(damage, DivergedError):
         try_note(files, DIVERGED, text)
@@ -183,7 +189,8 @@ def find_restriction(files: Files, data_dir: Path) -> Damage | None:
 def lift_restrictions(files: Files) -> None:
     """Remove the restrictions, for a new log or after ``--force-new-cluster``.
 
-    The note ``outvoted`` goes too. It lets the member start, but not serve.
+    The note ``outvoted`` goes too. It says that the member's data differs from the
+    majority's, which lets the member start, but not serve.
     """
     for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
@@ -209,7 +216,8 @@ def find_known_damage(files: Files, settings: MemberSettings) -> Damage | None:
         # in one place.
         files.set_aside(keep_log=False)
         return CorruptionError(f"the repair of {settings.data_dir} was interrupted")
-    if files.is_empty() or settings.force_new_cluster:
+    # With --force-new-cluster, the operator has chosen this data despite any restriction.
+    if files.lacks_member() or settings.force_new_cluster:
         return None
     damage = find_restriction(files, settings.data_dir)
     if isinstance(damage, DivergedError):

@@ -49,6 +49,7 @@ LOG = logs.get(__name__)
 REPLICATION_TYPES = frozenset(
     {MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP}
 )
+"""The messages by which a leader replicates its log."""
 VOTE_TYPES = frozenset(
     {
         MessageType.VOTE,
@@ -57,6 +58,7 @@ VOTE_TYPES = frozenset(
         MessageType.PRE_VOTE_RESP,
     }
 )
+"""The messages of an election. The replica checks the log ID that they carry."""
 WARN_TIMEOUTS = 30
 """Election timeouts without a fence between warnings."""
 
@@ -100,7 +102,11 @@ class Rebuild:
         self._proposer = proposer
         self._flusher = flusher
         self.active = is_rebuilding(cluster, member_id, log_id)
-        """True until the member may vote again."""
+        """True until the member may vote again.
+
+        Meanwhile, the replica passes each message through ``admits``, and does not tick
+        consensus, which therefore never campaigns (rule 3).
+        """
         self._end_index = 0
         """The applied index at which the rebuild ended."""
         self._fence_term: int | None = None
@@ -108,15 +114,20 @@ class Rebuild:
         self._fence_index: int | None = None if self.active else 0
         """An index at or after the fence; None until a leader has confirmed the fence.
 
-        It is 0 if this process had no fence to wait for.
+        It is 0 if this process had no fence to wait for. ``tick`` then publishes the ID
+        again as soon as it is overwritten.
         """
         self._is_calling = False
+        """True while a request for the fence is pending, or pauses after a failure."""
         self._is_publishing = False
         self._warn_at = self._clock.now() + self._warn_interval_s()
 
     @property
     def is_durable(self) -> bool:
-        """True if the member may vote, and a power failure would not change that."""
+        """True if the member may vote, and a power failure would not change that.
+
+        Only then does ``--auto-membership`` count the member as healthy.
+        """
         return not self.active and self._store.flushes.durable_index >= self._end_index
 
     def admits(self, message: Message) -> bool:
@@ -154,8 +165,9 @@ class Rebuild:
             if self.active:
                 self.active = False
                 self._end_index = self._progress.applied
-                # ``is_durable`` waits for a sync. This write clears a mark of the lost
-                # log, if there is one, and gives even an idle store something to sync.
+                # ``is_durable`` waits for a sync, and this write gives even an idle store
+                # something to sync. It also clears the backend's mark that the log has
+                # lost entries, if there is one, which would fail the next start.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)
@@ -173,7 +185,10 @@ class Rebuild:
             )
 
     def clear_alarm(self) -> None:
-        """Clear this member's CORRUPT alarm, after its backend has been replaced."""
+        """Clear this member's CORRUPT alarm. A server calls this after any repair.
+
+        A repair that keeps the log has no fence, at which the leader would clear it.
+        """
         if disarm := make_disarm_request(self._alarms, self._member_id):
             self._proposer.propose_internal(Tag.ALARM, disarm, lambda result: None)
 
@@ -207,6 +222,7 @@ class Rebuild:
 
     def _on_response(self, response: bytes | ApiError) -> None:
         if isinstance(response, bytes) and len(response) >= UINT64.size:
+            # The response has the leader's term, and then an index at or after the fence.
             (term,) = UINT64.unpack_from(response)
             self._fence_index = int.from_bytes(response[UINT64.size :])
             self._fence_term = max(term, self._fence_term or 0)

@@ -4,8 +4,9 @@
 
 ``FENCE`` is from a peer that has replaced its lost log with an empty one. It may take
 part again only once the leader has committed the *fence*, an entry that publishes the new
-log's ID (``rebuild`` has the reason). The leader takes the first step that applies, and
-starts over whenever a proposal has been applied:
+log's ID. A quorum then rejects every candidate that lacks this entry, so the votes of the
+lost log can no longer elect one (``rebuild``). The leader takes the first step that
+applies, and starts over whenever a proposal has been applied:
 
     finding                                  step
     ---------------------------------------  ----------------------------------------
@@ -66,6 +67,7 @@ class RebuildService:
         calls: PeerCalls,
         proposer: Proposer,
     ) -> None:
+        """``data_mismatch`` says how our data differs from the majority's, if it does."""
         self._member_id = member_id
         self._cluster = cluster
         self._alarms = alarms
@@ -101,6 +103,7 @@ class RebuildService:
     def _serve_fence(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step for a fence. Each applied proposal leads back here."""
         log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
+        # Only a log that a repair has created keeps its member from voting too early.
         if not is_replacement(log_id):
             respond(errors.bad_request("not the ID of a replacement log"))
             return

@@ -115,7 +115,11 @@ def peer_wait_s(settings: MemberSettings) -> float:
 
 
 class Repair:
-    """Makes the repairs of one process."""
+    """Makes the repairs of one process.
+
+    ``run`` is a whole repair. The other public methods are steps of it, which a server
+    also uses for a member whose log is external (PostgreSQL), and which needs no peer.
+    """
 
     def __init__(
         self,
@@ -129,7 +133,7 @@ class Repair:
         self._host = host
         self._period_s = period_s
         self.count = 0
-        """The repairs that this process has made."""
+        """The repairs that this process has made, for the server's metrics."""
 
     async def run(self, damage: Damage, unsupported: str = "") -> Ids | None:
         """Replace the damaged files; the member must then be opened.
@@ -141,14 +145,15 @@ class Repair:
             CorruptionError: no repair is possible; the message says what to do.
             RevstoreError: the files cannot be examined or moved.
         """
+        # If the log is outdated, the next start must know, even if this repair fails.
         note_damage(self._files, damage, was_serving=False)
         if not self._peer_urls():
             raise self.give_up(damage, "it has no peers")
-        with ExitStack() as open_log:
-            copy = await self._prepare_backend_copy(damage, open_log)
+        with ExitStack() as log_stack:
+            copy = await self._prepare_backend_copy(damage, log_stack)
             self.check_allowed(damage, unsupported)
             if copy is None:
-                open_log.close()  # A rebuild moves the log.
+                log_stack.close()  # A rebuild moves the log.
                 timeout_s = self._settings.election_timeout_s
                 await self._host.sleep(SETTLE_TIMEOUTS * timeout_s)
             elif copy.adopt_inbox():
@@ -163,23 +168,24 @@ class Repair:
             unsupported,
             is_forced=self._settings.force_new_cluster,
             recent_repairs=len(self._recent_repairs()),
+            # The log is gone already, and no new one exists: a rebuild was interrupted.
             is_resumed=self._files.is_set_aside(),
         )
         if refusal:
             raise self.give_up(damage, refusal)
 
     async def _prepare_backend_copy(
-        self, damage: Damage, open_log: ExitStack
+        self, damage: Damage, log_stack: ExitStack
     ) -> BackendCopy | None:
         """Return None if the member needs a rebuild instead; see the table above.
 
-        The log stays open, and the directory locked, until ``open_log`` is closed.
+        The log stays open, and the directory locked, until ``log_stack`` is closed.
         """
         noted = notes.find_restriction(self._files, self._settings.data_dir)
         if isinstance(damage, OutdatedError) or isinstance(noted, OutdatedError):
             return None  # Row 1.
         try:
-            wal = open_log.enter_context(self._host.open_log())
+            wal = log_stack.enter_context(self._host.open_log())
             await self._verify_log(wal)
         except CorruptionError as exc:
             # Row 2. Any other error, such as a full disk, says nothing about the log.
@@ -187,9 +193,9 @@ class Repair:
             return None
         applied, is_marked_outdated = self._read_backend()
         if is_marked_outdated or applied > wal.last_index():
-            # Row 3. The backend has applied entries that the log lacks, or a leader has
-            # revealed such a loss. The damaged backend may be gone or unreadable at the
-            # next start, so keep the finding in a note.
+            # Row 3. The backend has applied entries that the log lacks, or an earlier run
+            # learned of such a loss from a leader, and marked the backend. That may be
+            # gone or unreadable at the next start, so keep the finding in a note.
             try_note(self._files, OUTDATED, b"")
             return None
         return BackendCopy(wal, self._host.inbox, applied)
@@ -320,9 +326,10 @@ class Repair:
         # After a crash in the following steps, the next start may open the damaged
         # backend again, or a part of it. This note makes that start verify every row.
         self._files.write_note(SUSPECT, b"")
-        copy.commit()
+        copy.finalize()
         self._files.set_aside(keep_log=True)
-        try_note(self._files, OUTVOTED, None)  # It was about the replaced backend.
+        # Delete the note that the old backend's data differed from the majority's.
+        try_note(self._files, OUTVOTED, None)
         LOG.warn("replaced the damaged backend with a peer's, and set it aside")
 
     def replace_all(self, size: int) -> None:
@@ -333,6 +340,7 @@ class Repair:
         LOG.warn("set the damaged files aside; starting empty")
 
     def _count_repair(self, size: int) -> None:
+        """Save the time for the limit, and ``size`` for ``repair_files.make_room``."""
         history = History((*self._recent_repairs(), self._host.unix_time()), size)
         self._files.write_note(HISTORY, msgspec.json.encode(history))
         self.count += 1
@@ -357,7 +365,10 @@ class Repair:
     def give_up(
         self, damage: Damage, reason: str, *, lacks_peers: bool = False
     ) -> CorruptionError:
-        """Return the error for damage that cannot be repaired, with advice."""
+        """Return the error for damage that cannot be repaired, with advice.
+
+        ``lacks_peers`` means that the peers were asked, and no leader responded.
+        """
         data_dir = self._settings.data_dir
         advice = (
             f"Its files are unchanged. 'revstore check {data_dir}' lists the "
@@ -374,6 +385,7 @@ class Repair:
                 ". If other members have the data, start them and then this one, "
                 "or start one of them with --force-new-cluster"
             )
+        # The error may end with general advice, which ours replaces.
         problem = str(damage).removesuffix(f"; {ADVICE}")
         text = f"{problem}. The member cannot repair itself: {reason}. {advice}"
         error = CorruptionError(text)

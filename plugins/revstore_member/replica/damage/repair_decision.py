@@ -60,12 +60,15 @@ def find_unsupported(support: Support) -> str:
 def find_refusal(
     unsupported: str, *, is_forced: bool, recent_repairs: int, is_resumed: bool
 ) -> str:
-    """Return the reason against a repair, or an empty string. The first row applies.
+    """Return the reason against a repair, or an empty string.
+
+    ``unsupported`` is a reason that the caller has already found, such as that of
+    ``find_unsupported``. The first row that matches applies:
 
     finding                                        repair?
     ---------------------------------------------  -------
     the member has --force-new-cluster             no
-    the configuration is ``unsupported``           no
+    ``unsupported`` is not empty                   no
     it resumes a repair that was interrupted       yes
     it has made ``REPAIRS_MAX`` repairs recently   no
     otherwise                                      yes
@@ -136,7 +139,7 @@ def explain_no_source(
         if member is None:
             if status.is_leader:
                 return "it was removed from the cluster"
-        elif member != status.find(own_urls):
+        elif member != status.find(own_urls):  # Our URLs do not lead to our ID.
             flag = f"--initial-advertise-peer-urls={','.join(member.peer_urls)}"
             return f"the cluster has other URLs for it; start it with {flag}"
         elif not member.has_started and status.is_leader:

@@ -124,8 +124,8 @@ class RepairFiles:
             max(needed[device] - free[device] - deletable[device], 0) for device in free
         )
 
-    def is_empty(self) -> bool:
-        return _is_empty(self._path)
+    def lacks_member(self) -> bool:
+        return _lacks_member(self._path)
 
     def is_set_aside(self) -> bool:
         return is_set_aside(self._path)
@@ -165,6 +165,7 @@ class RepairFiles:
             self.drop_damaged()
             make_durable(moving)
         # The manifest goes first, so that no start takes what remains for a whole member.
+        # The other three describe the data that moves, and must not apply to the new data.
         names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
         _move(data_dir, [data_dir / name for name in names], moving)
         make_durable(member)
@@ -199,8 +200,9 @@ class RepairFiles:
 def make_room(files: Files, is_received: bool) -> None:
     """Delete the files that a repair has set aside, if the new data needs their space.
 
-    This is called before a snapshot is received, and again before it is installed. So a
-    repair needs room for only two of the three: old files, snapshot and new backend.
+    The inbox calls this before it receives a snapshot, and with ``is_received`` before
+    that is installed. So a repair needs room for only two of the three: old files,
+    snapshot and new backend.
     """
     if not (sizes := files.sizes()).damaged:
         return
@@ -224,7 +226,10 @@ def read_contacts(data_dir: Path) -> Contacts | None:
 
 
 def replace_notes(data_dir: Path, source: Path | None) -> None:
-    """Give a new member the notes of ``source``, or none. Raises: StorageError."""
+    """Replace all notes with those of ``source``, or with none. Raises: StorageError.
+
+    This is for an offline command that creates a member, perhaps from another directory.
+    """
     for name in layout.NOTES:
         content = None if source is None else RepairFiles(source).read_note(name)
         RepairFiles(data_dir).write_note(name, content)
@@ -252,7 +257,7 @@ def is_set_aside(data_dir: Path) -> bool:
     """Return whether a repair has begun to move files, but not yet replaced them."""
     if is_moving(data_dir):
         return True
-    return (data_dir / DAMAGED).is_dir() and _is_empty(data_dir)
+    return (data_dir / DAMAGED).is_dir() and _lacks_member(data_dir)
 
 
 def find_manifest(data_dir: Path) -> Manifest | None:
@@ -263,10 +268,12 @@ def find_manifest(data_dir: Path) -> Manifest | None:
     return next(map(read_manifest, filter(has_data, places)), None)
 
 
-def _is_empty(data_dir: Path) -> bool:
+def _lacks_member(data_dir: Path) -> bool:
     """Return whether there is no member, or only the remains of creating one."""
-    if has_data(data_dir):
+    if has_data(data_dir):  # It has a manifest.
         return False
+    # The directories of the log and of the backend each have an ``ID_FILE``. Without a
+    # manifest, they are a damaged member, unless ``UNFINISHED`` marks them as new.
     has_files = any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
     return not has_files or (data_dir / UNFINISHED).exists()
 

@@ -64,11 +64,15 @@ class Scrubber(Component):
         self._store = store
         self._wal = wal
         self._lifecycle = lifecycle
-        self._progress = progress
+        self._apply_progress = progress
         self._steps: Steps[None] | None = None
+        """The pass in progress: a generator that yields after each step."""
         self._job: Job[Any] | None = None
+        """The work that the last step has passed to a thread, if any."""
         self._due_at = clock.now()
+        # A patient task waits while writes are in progress.
         self._task = make_chore(self._step_if_due, is_patient=True)
+        # The remaining fields are exported as metrics.
         self.passes = 0
         """Completed passes since the member started."""
         self.bytes = 0
@@ -118,7 +122,10 @@ class Scrubber(Component):
             steps.close()
 
     def run_pass(self) -> Steps[None]:
-        """Verify everything once. Raises: StorageError."""
+        """Verify everything once. Raises: StorageError.
+
+        After earlier damage, a starting server runs this itself, without the limits.
+        """
         wal = self._wal
         with closing(Scrub(self._store.backend)) as scrub:
             while not scrub.done:
@@ -129,7 +136,7 @@ class Scrubber(Component):
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
                 self.bytes += scrub.bytes - verified
         # Reading an entry verifies it. Skip unapplied ones, which may still be replaced.
-        index, end = 0, min(self._progress.applied, wal.last_index()) + 1
+        index, end = 0, min(self._apply_progress.applied, wal.last_index()) + 1
         # The log may be purged between two steps, so look up its start each time.
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(

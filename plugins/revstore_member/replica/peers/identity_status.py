@@ -8,7 +8,7 @@ A forced recovery, in a cluster of A, B and C:
 1. A loses contact with B and C. An operator restarts it with ``--force-new-cluster``.
 2. A removes B and C from its member list, and records that as a ``ForcedRecovery``. It
    now accepts writes alone, under the same cluster ID. A is called the *survivor*.
-3. B and C can reach A again, ask for its status, and find the record.
+3. B and C can reach A again, ask for its status, and find that recovery.
 4. If they were down, they must not serve: together they are a majority of the old
    member list, and would accept writes that A never sees.
 5. If they were only cut off from A, they have served clients all along, and must go on.
@@ -17,9 +17,9 @@ A forced recovery, in a cluster of A, B and C:
 
 A copied data directory:
 
-1. A process starts on a copy of B's directory, so it has B's IDs.
-2. If it connected to A and C, it would displace the real B's connections.
-3. So it first asks for the status at B's URLs. If another process responds with B's
+a. A process starts on a copy of B's directory, so it has B's IDs.
+b. If it connected to A and C, it would displace the real B's connections.
+c. So it first asks for the status at B's URLs. If another process responds with B's
    IDs, it is a copy, and connects to no peer.
 """
 
@@ -41,14 +41,14 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     may_be_copy: bool
     """True while the member connects to no peer, because it may run on a copy.
 
-    Suppose that the real B restarts, and a stale DNS record leads its request (step 3)
+    Suppose that the real B restarts, and a stale DNS record leads its request (step c)
     to the copy. Without this field, the real B would conclude that it is the copy.
     """
     connected: frozenset[int] = msgspec.field(name="linked")
     """The members that this one has a connection to.
 
     A clone of B's whole machine may resolve B's host name to itself, and so get its own
-    response in step 3. It can then ask A and C. The clone has not connected to them
+    response in step c. It can then ask A and C. The clone has not connected to them
     yet, so if they report a connection to B, that must be the real B.
     """
     unix_time: float
@@ -62,7 +62,9 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     majority_s: float
     """The time for which this member has had a leader, apart from brief elections."""
     splits: frozenset[float] = msgspec.field(name="outlived")
-    """The IDs of the forced recoveries during which this member kept its quorum.
+    """The forced recoveries during which this member kept its quorum, by their IDs.
+
+    A recovery's ID is its ``unix_time``.
 
     Suppose that B and C go on (step 5), and later both restart. ``majority_s`` begins
     at 0 again, so they would seem to have been down during the recovery, and would
@@ -76,4 +78,8 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     still lists it as a member, that is, until the survivor has replayed its log.
     """
     recoveries: Recoveries | None = None
-    """The cluster's record of forced recoveries; None if this release keeps none."""
+    """All forced recoveries that this member knows of; None in a release without them.
+
+    A starting member merges those of its peers with its own, and proposes the result if
+    any member lacks a part of it.
+    """

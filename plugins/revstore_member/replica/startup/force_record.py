@@ -18,7 +18,7 @@ from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
 
 
-class FlagRecord(msgspec.Struct, frozen=True):
+class FlagNote(msgspec.Struct, frozen=True):
     """The content of ``force-flag.json``: the flag at the last start."""
 
     is_given: bool
@@ -30,6 +30,7 @@ class FlagAge(StrEnum):
     NEW = "the last start did not have the flag"
     LEFTOVER = "the last start had the flag, or may have had it"
     REBOOTED = "leftover, and the machine has restarted since the flag took effect"
+    """Such a flag is ignored even if the peers are down: the power may have failed."""
 
 
 class ForceRecord:
@@ -37,8 +38,8 @@ class ForceRecord:
 
     def __init__(self, files: Files, is_given: bool, boot_id: str) -> None:
         self._files = files
-        self._record = FlagRecord(is_given, boot_id if is_given else "")
-        self._previous = read_note(files, layout.FORCE_FLAG, FlagRecord)
+        self._current = FlagNote(is_given, boot_id if is_given else "")
+        self._previous = read_note(files, layout.FORCE_FLAG, FlagNote)
 
     @classmethod
     def of(cls, settings: MemberSettings) -> ForceRecord:
@@ -46,31 +47,35 @@ class ForceRecord:
 
     @property
     def is_new(self) -> bool:
-        """True if the flag was added for this start, and so is the operator's choice."""
-        return self._record.is_given and self.find_age() is FlagAge.NEW
+        """True if the flag was added for this start, and so is the operator's choice.
+
+        Such a choice of this member's data overrides later writes in its archive.
+        """
+        return self._current.is_given and self.find_age() is FlagAge.NEW
 
     def find_age(self) -> FlagAge:
+        """Return the age of the flag, assuming that this start has it."""
         previous = self._previous
         if previous is None:
-            # A directory with ``deployment.json`` has run before, in a release that did
-            # not record the flag. It may have had the flag then.
-            has_served = self._files.read_note(layout.DEPLOYMENT) is not None
-            return FlagAge.LEFTOVER if has_served else FlagAge.NEW
+            # A running member writes ``deployment.json``. So a directory with that file
+            # has run in a release that did not record the flag, and may have had it then.
+            has_run = self._files.read_note(layout.DEPLOYMENT) is not None
+            return FlagAge.LEFTOVER if has_run else FlagAge.NEW
         if not previous.is_given:
             return FlagAge.NEW
-        is_same_boot = previous.boot_id == self._record.boot_id
+        is_same_boot = previous.boot_id == self._current.boot_id
         return FlagAge.LEFTOVER if is_same_boot else FlagAge.REBOOTED
 
     def keep_previous(self) -> None:
-        """Make ``save`` keep the old record, because the flag was ignored.
+        """Make ``save`` keep the old note, because the flag was ignored.
 
         If it saved this boot's ID, the next start would not see that the flag is from
         before a reboot, and might obey it.
         """
         if self._previous is not None:
-            self._record = self._previous
+            self._current = self._previous
 
     def save(self) -> None:
         """Record this start's flag. Call this once the member is open."""
-        note = msgspec.json.encode(self._record)
+        note = msgspec.json.encode(self._current)
         try_note(self._files, layout.FORCE_FLAG, note)

@@ -59,7 +59,10 @@ def check_no_store_nearby(settings: MemberSettings) -> None:
 
 
 def nested_stores(path: Path) -> list[Path]:
-    """Return the stores that contain a directory, or lie directly in it."""
+    """Return the stores that contain a directory, or lie directly in it.
+
+    This is for a mere warning, since a program may nest embedded stores on purpose.
+    """
     return list(filter(_is_store, (*path.parents, *_children(path))))
 
 
@@ -82,11 +85,12 @@ def _candidates(path: Path) -> Iterator[tuple[str, Path]]:
 
 
 def _advice(settings: MemberSettings, path: Path, other: Path) -> str:
-    if has_data(other):
+    if has_data(other):  # It is a store of revstore, and not of etcd.
         return (
             f"the store in {other}. To serve that, use --data-dir {quote(str(other))}"
         )
     plugins = {"backend": settings.backend.name, "wal": settings.wal.name}
+    # Migrate into ``path`` only if it lies beside etcd's data, and not in or above it.
     target = str(path) if path.parent == other.parent else "NEW"
     command = migrate_command(other, plugins, settings.wal_dir, target)
     return (

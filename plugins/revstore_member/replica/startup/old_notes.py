@@ -30,7 +30,8 @@ from revstore_member.replica.startup.conf_entries import logged_removals
 from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.store import Store
 
-UPLOAD_RECORD = "member/archive.json"
+ARCHIVE_FILE = "member/archive.json"
+"""Its other fields are the archive's, and still in use, so only ``is_forced`` goes."""
 
 
 def convert_notes(
@@ -42,14 +43,15 @@ def convert_notes(
     """
     noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
     splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
-    uploads = read_note(files, UPLOAD_RECORD, dict[str, Any]) or {}
-    was_chosen = uploads.pop("is_forced", False)
+    archive_fields = read_note(files, ARCHIVE_FILE, dict[str, Any]) or {}
+    was_chosen = archive_fields.pop("is_forced", False)
     if not (noted or splits or was_chosen):
         return
     # An operator may have undone a recovery by copying older files over the directory,
     # which leaves the note behind. So a recovery counts only if the log has its
     # removals.
     removed = logged_removals(wal, store)
+    # The old format names no survivor, because a member noted only its own recoveries.
     recoveries = [
         replace(recovery, survivor=member_id)
         for recovery in noted
@@ -65,4 +67,4 @@ def convert_notes(
     files.write_note(layout.FORCINGS, None)
     files.write_note(layout.OUTLIVED, None)
     if was_chosen:
-        files.write_note(UPLOAD_RECORD, msgspec.json.encode(uploads))
+        files.write_note(ARCHIVE_FILE, msgspec.json.encode(archive_fields))

@@ -44,7 +44,8 @@ def set_marker(directory: Path) -> None:
     fd = os.open(directory / NAME, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         # The marker must contain the ctime that writing it will cause, so predict that.
-        # A remote file system has its own clock, so first measure its offset from ours.
+        # A remote file system has its own clock, so first measure its offset from ours,
+        # with a trial write.
         os.ftruncate(fd, 0)
         os.write(fd, b"\n")
         status = os.fstat(fd)

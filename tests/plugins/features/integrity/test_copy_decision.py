@@ -33,10 +33,10 @@ LINKED = {"is_connected_elsewhere": True}
 
 COPY_TABLE = [
     # The flags, further findings, and the action.
-    (BOTH_NEW, {"is_called": True, "recorded": KNOWN_COPY}, "ACCEPT"),
+    (BOTH_NEW, {"was_dialed": True, "recorded": KNOWN_COPY}, "ACCEPT"),
     (SAME, ORIGINAL, "WAIT"),
     (ABSENT, ORIGINAL, "WAIT"),
-    (SAME, ORIGINAL | {"has_called_peers": True}, "EXIT"),
+    (SAME, ORIGINAL | {"has_dialed_peers": True}, "EXIT"),
     (NEW_URLS, ORIGINAL | {"is_alone": True}, "TAKE_OWN_URLS"),
     (SAME, ORIGINAL | {"is_alone": True}, "ACCEPT"),
     (SAME, ITSELF | LINKED, "ACCEPT"),
@@ -56,8 +56,8 @@ COPY_TABLE = [
     (BOTH_NEW, {"recorded": RecordedFlags("etcd-cluster", HERE)}, "WAIT"),
     (ABSENT, {"recorded": KNOWN_COPY}, "WAIT"),
     (ABSENT, {"is_alone": True}, "ACCEPT"),
-    (ABSENT, {"is_alone": True, "is_forced": True}, "ACCEPT"),
-    (NEW_URLS, {"is_alone": True, "is_forced": True}, "TAKE_OWN_URLS"),
+    (ABSENT, {"is_alone": True, "unlisted_urls_mean_copy": True}, "ACCEPT"),
+    (NEW_URLS, {"is_alone": True, "unlisted_urls_mean_copy": True}, "TAKE_OWN_URLS"),
     (BOTH_NEW, {"is_alone": True}, "TAKE_OWN_URLS"),
 ]
 

@@ -24,16 +24,16 @@ from revstore_member.replica.peers.peer_status import (
 )
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout
-from revstore_member.replica.startup.force_record import FlagRecord, ForceRecord
+from revstore_member.replica.startup.force_record import FlagNote, ForceRecord
 from tests.support.clock import ManualClock
 
 CLUSTER, OWN = 7, 1
 URLS = {member: f"http://m{member}:2380" for member in (1, 2, 3)}
 HISTORIES = {
-    "new": FlagRecord(is_given=False),
-    "leftover": FlagRecord(is_given=True, boot_id="this boot"),
+    "new": FlagNote(is_given=False),
+    "leftover": FlagNote(is_given=True, boot_id="this boot"),
     "unrecorded": None,
-    "rebooted": FlagRecord(is_given=True, boot_id="an earlier boot"),
+    "rebooted": FlagNote(is_given=True, boot_id="an earlier boot"),
 }
 
 
@@ -114,7 +114,7 @@ class Peers:
 
 
 class UsedFiles(RepairFiles):
-    def is_empty(self):
+    def lacks_member(self):
         return False
 
 

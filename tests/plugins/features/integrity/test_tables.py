@@ -73,11 +73,11 @@ def test_copies():
         has_twin = was_copy or found.is_connected_elsewhere
         is_clone = token == "new" and has_twin and not found.is_alone
         is_copy = first_match(
-            (found.is_called, False),
+            (found.was_dialed, False),
             (found.is_alone and urls == listed, False),
             (responder is Responder.ITSELF and not is_clone, False),
             (responder is not Responder.NONE or was_copy, True),
-            (found.is_forced and urls != listed, True),
+            (found.unlisted_urls_mean_copy and urls != listed, True),
             (token == "new" and urls not in (HERE, listed), True),
             (True, False),
         )
