@@ -28,6 +28,7 @@ FILE = "archive.times"
 SPARE_RECORDS = 10_000
 """The file is rewritten once it has twice the records that it needs, plus this many."""
 
+_MODE = 0o600
 _UNKNOWN_TERM = 0
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
@@ -118,12 +119,14 @@ class CommitTimes:
 
     def _rewrite(self, path: Path, records: list[TimeRecord]) -> None:
         partial = path.with_suffix(".new")
+        partial.unlink(missing_ok=True)  # One left by a crash may have another mode.
+        partial.touch(_MODE)
         partial.write_bytes(_encode(records))
         partial.replace(path)
         self._count = len(records)
 
     def _append(self, path: Path, records: list[TimeRecord]) -> None:
-        path.touch(0o600)
+        path.touch(_MODE)
         with path.open("r+b") as file:
             # Cut off whatever a crash has left after the last valid record.
             file.truncate(file.seek(self._count * _RECORD_BYTES))
