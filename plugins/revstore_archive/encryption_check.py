@@ -67,4 +67,5 @@ def _newest_objects(archive: Archive, newest: Tail) -> Iterator[str]:
             for number in (span.last_number, span.last_number - 1):
                 yield f"{span.name}/{single(max(number, 0)).path}"
             for base in reversed(span.bases):
-                yield f"{span.name}/parts/{base.id}/{numbered(0)}"
+                if not base.is_stand_in:  # That kind is made up, and has no parts.
+                    yield f"{span.name}/parts/{base.id}/{numbered(0)}"

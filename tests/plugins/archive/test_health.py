@@ -10,9 +10,11 @@ import revstore
 from revstore.errors import CorruptionError, StorageError
 from revstore_archive import backlog, commit_times
 from revstore_archive.buckets import DirectoryBucket
+from revstore_archive.catalog import read_tail
+from revstore_archive.encryption_check import check_encryption
 from revstore_archive.keys import new_key
-from revstore_archive.options import open_archive
-from revstore_archive.segment_files import read_segments
+from revstore_archive.options import open_archive, parse_options
+from revstore_archive.segment_files import read_segments, single
 from tests.plugins.archive.support import metrics_of, write
 from tests.support.process import wait_for
 from tests.support.server import start_server
@@ -155,6 +157,21 @@ def test_plaintext_needs_a_flag(store, url, tmp_path, caplog):
     assert files(tmp_path / "archive") == before
     open_store(data, url, archive_allow_plaintext=True).close()
     assert restored_state(url, tmp_path) == state
+
+
+def test_encryption_check_skips_a_stand_in_base(url, tmp_path, monkeypatch):
+    """Such a base has no ID and no parts, so ``parts//NUMBER`` would be requested."""
+    open_store(tmp_path / "data", url).close()
+    # Leave only segment 0, as a crash just after the start of the span would.
+    for name in files(tmp_path / "archive"):
+        if not name.endswith(single(0).path):
+            (tmp_path / "archive" / name).unlink()
+    (span,) = spans(url)
+    assert [base.is_stand_in for base in span.bases] == [True]
+    options, names = parse_options({"archive": url}), []
+    monkeypatch.setattr(options.archive, "is_encrypted", names.append)
+    check_encryption(options, read_tail(options.archive, span.name))
+    assert set(names) == {f"{span.name}/{single(0).path}"}
 
 
 def test_logins_are_not_archived(url, tmp_path):
