@@ -12,8 +12,8 @@ timeline
     The history of one store, in a folder of its own. As in PostgreSQL, a restored store
     starts a new timeline, and so does a copy that has diverged from its original.
 span
-    A part of a timeline without gaps, in a subfolder. If entries are lost before their
-    upload, the span ends, and the next one starts with a new base backup.
+    A section of a timeline without gaps, in a subfolder. If entries are lost before
+    their upload, the span ends, and the next one starts with a new base backup.
 base, or base backup
     A full copy of the store in etcd's snapshot format, uploaded in numbered *parts*.
 segment
@@ -24,6 +24,7 @@ head
     A small object with the number of a recent segment. It trails the tail.
 request
     An entry with a client's data, unlike those of elections and membership changes.
+    Only where a bucket is the subject does the word mean an HTTP request.
 
 Terms for a restore:
 
@@ -68,6 +69,12 @@ takeover
     A new leader's search for the span to continue, or its start of a new one.
 writer
     The member that has completed a takeover, and uploads to the span.
+chain
+    The newest base and the segments after it. The writer checks regularly that they
+    can still be read, and takes a new base if not.
+late entry
+    An entry that this process did not commit as the leader. Its recorded time is when
+    the member learned of it, so clients may have seen it earlier.
 
 Where to start reading:
 

@@ -18,7 +18,7 @@ place in the archive to upload to. Before a member serves or uploads, ``start_ch
 stops it if its data is older than the archive's.
 
 A restore needs a base backup as well as the segments. So uploads count as restorable
-only once the maintenance worker's *check* of both has passed.
+only once the maintenance worker has read some of both back, in its *chain check*.
 """
 
 from __future__ import annotations
@@ -59,9 +59,10 @@ class Archiver(Listener):
         self._backlog = backlog.Backlog(feed.start)
         self._commit_times = CommitTimes(feed.directory, self._backlog)
         # The previous process may not have uploaded its backlog, so read it from the
-        # log.
-        for page in backlog.pages(feed.recent(backlog.BYTES_MAX), feed.start):
-            self.on_committed(page)
+        # Raft log.
+        recent = feed.recent(backlog.BYTES_MAX)
+        for batch in backlog.batches_from_log(recent, feed.start):
+            self.on_committed(batch)
         self._segments = segments = SegmentUploader(
             options, feed, self._backlog, stopwatch, self._on_takeover
         )
@@ -98,7 +99,9 @@ class Archiver(Listener):
         return self._segments.writer_state
 
     def _step_segments(self, is_draining: bool) -> bool:
-        return not self._start_check.is_behind and self._segments.step(is_draining)
+        if self._start_check.has_stopped_member:
+            return False
+        return self._segments.step(is_draining)
 
     def _step_bases(self, is_draining: bool) -> bool:
         return self._bases.step()
@@ -123,8 +126,8 @@ class Archiver(Listener):
         # uploaded these revisions.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
-        for part in self._commit_times.restore_times(batch):
-            self._backlog.add(part)
+        for dated in self._commit_times.with_saved_times(batch):
+            self._backlog.add(dated)
 
     def needed_index(self) -> int:
         """Keep the backlog in the log, so that a restart can read it again."""
@@ -134,8 +137,8 @@ class Archiver(Listener):
         """Return the age of the oldest change that is not known to be restorable.
 
         On a follower, that is the change that it could not find in the archive. On a
-        leader, it is the oldest request that waits for its upload. But until a check
-        has passed, nothing is known to be restorable, so that wait counts as lag too.
+        leader, it is the oldest request that waits for its upload. But until a chain
+        check has passed, nothing is known to be restorable, so that wait is lag too.
         """
         if self._feed.is_leader():
             segments = self._segments
@@ -153,7 +156,7 @@ class Archiver(Listener):
         return max(now_us() - since_us, 1) / 1e6
 
     def _lasting_failures(self) -> int:
-        """Count the non-transient failures to upload a base or to check the archive."""
+        """Count the non-transient failures to upload a base or to check the chain."""
         return sum(
             self.workers[name].lasting_failures for name in ("bases", "maintenance")
         )
@@ -205,9 +208,9 @@ class Archiver(Listener):
     def drain(self) -> bool:
         """Return True once shutdown need not wait for the archive any longer.
 
-        It waits for the last segment, and then for a passed check, because segments are
-        of no use without a base backup. A failure that a retry will not cure ends the
-        wait.
+        It waits for the last segment, and then for a passed chain check, because
+        segments are of no use without a base backup. A failure that a retry will not
+        cure ends the wait.
         """
         if self._failures_at_drain is None:
             self._failures_at_drain = self._lasting_failures()
@@ -228,7 +231,7 @@ class Archiver(Listener):
         self._segments.uploads.close()
         self._commit_times.close()
         # The start check has stopped the member and said why, so do not warn again.
-        if self._start_check.is_behind:
+        if self._start_check.has_stopped_member:
             return
         # A deposed leader reports no lag, but may not have finished its last upload.
         has_unsent = self._segments.writer_state and self._backlog.waiting_since_us

@@ -1,9 +1,12 @@
 """The backlog: the recent committed entries that every member holds in memory.
 
-The leader uploads them from here, in batches called *segments*, and then drops them.
-Followers hold them too, so that a new leader can continue where the old one stopped. It
-first compares them with the last segment, because a copy of the store may have written
-that one (``Backlog.continues``).
+Entries arrive, and are dropped, in the *batches* in which the member has applied them.
+The store's revision is known only at the end of a batch.
+
+The leader uploads the entries from here, in objects called *segments*, and then drops
+them. Followers hold them too, so that a new leader can continue where the old one
+stopped. It first compares them with the last segment, because a copy of the store may
+have written that one (``Backlog.continues``).
 
 If the bucket is down for so long that the backlog overflows, the oldest entries are
 dropped, and the archive gets a gap. Writes are never held up.
@@ -28,21 +31,23 @@ from revstore.types import Entry, EntryType
 from revstore_archive.headers import (
     SegmentBody,
     SegmentHeader,
-    requests,
-    without_tokens,
+    payloads,
+    without_logins,
 )
 from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
 KEPT_BYTES_MAX = 4 << 20
-"""Above this size, ``Backlog.keep_after`` is given up, as each upload scans it all."""
+"""The most that the backlog holds for the sake of ``Backlog.keep_after``. Each upload
+scans all batches, so keeping more would slow the uploads down.
+"""
 ENTRY_OVERHEAD_BYTES = 200
 """It must equal the overhead that ``Feed.recent`` counts, so that a restart reads the
 whole backlog from the log again.
 """
 BATCH_OVERHEAD_BYTES = 400
-PAGE_BYTES = 1 << 20
-"""The size of the batches that ``pages`` makes."""
+LOG_BATCH_BYTES = 1 << 20
+"""The size of the batches that ``batches_from_log`` makes."""
 UNKNOWN_REVISION = 0
 """Stands for the revision at the end of a batch that was read from the Raft log after a
 restart. The log stores no revisions.
@@ -74,20 +79,29 @@ class Backlog:
         """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """The last revision that may be in the archive. This member wrote the later
-        ones as the leader, and has not uploaded them. If a copy of the store turns out
-        to have continued the archive, the warning names this as the last common one.
+        """The last revision that this member and the archive can have in common.
+
+        It is only kept here, for the messages about an archive that has diverged. They
+        report the archive's later revisions as writes that this store lacks.
+
+        ``SegmentUploader`` sets it to the end of the last uploaded segment.
+        ``Archiver`` advances it over the entries that another leader or an earlier
+        process committed, and so may have uploaded. On a follower, that is every entry.
         """
         self.keep_after: int | None = None
         """If set, the entries after this index are kept even once uploaded.
 
-        It is set when the member's earlier uploads seem to be gone. The archive's volume
-        may just be unmounted, and new uploads then go to the empty mount point. Once it
-        is mounted again, the kept entries continue the real archive without a gap.
+        ``Takeover`` sets it when the member's earlier uploads seem to be gone. The
+        archive's volume may just be unmounted, and new uploads then go to the empty
+        mount point. Once it is mounted again, the kept entries continue the real
+        archive without a gap, and ``SegmentUploader`` clears this.
         """
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
-        """The time of the oldest request that is not known to be archived."""
+        """The time of the oldest request that is not known to be archived.
+
+        While there is one, an upload is due, and its age is the leader's lag metric.
+        """
 
     def add(self, batch: CommittedBatch) -> None:
         """Append a batch that the member has applied."""
@@ -100,6 +114,8 @@ class Backlog:
                 # A snapshot has skipped entries, so start over.
                 self._batches.clear()
                 self._dropped_request = None
+                # An empty batch stands for the snapshot itself, so it has the position
+                # to start from. Otherwise, only the index before the entries is known.
                 self._start = None if entries else batch.end
                 self.start_index = before
                 self.size_bytes = 0
@@ -131,7 +147,7 @@ class Backlog:
             if index < self.start_index:
                 return
             self._drop_before(index if self.keep_after is None else self.keep_after)
-            if self.size_bytes > KEPT_BYTES_MAX:
+            if self.size_bytes > KEPT_BYTES_MAX:  # Too much to keep for a remount.
                 self.keep_after = None
                 self._drop_before(index)
             times = (_first_request_time(batch, index) for batch, _ in self._batches)
@@ -207,32 +223,41 @@ class Backlog:
         return entry.index, request.header.ID or request.ID
 
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
-        """Return whether a segment matches our entries, and we have all later ones.
+        """Return whether our entries can be uploaded right after a segment.
 
-        An equal index and term is not enough. A copy of the store uses the same ones
-        for other requests, so the requests are compared too.
+        That needs two things: the backlog has all entries after the segment, and where
+        the two overlap, they are equal. An equal index and term does not prove that,
+        because a copy of the store uses the same ones for other requests.
+
+        An empty ``body``, as for a segment that cannot be read, checks only the header.
         """
         end = header.end
         if self._has_other_last_request(header):
             return False
         with self._lock:
             if not self.start_index < end.index <= self.end.index:
-                # No entries overlap, so it must end just where the backlog begins.
+                # We do not hold the segment's last entry. That is fine only if it is
+                # the one just before our first.
                 return end == self._start
             batches = [batch for batch, _ in self._batches]
-        # Where we know the term and revision at that index, they must match.
+        # If one of our batches ends at the same index, the revisions must match.
         ends = (
             batch.end for batch in batches if batch.end.revision != UNKNOWN_REVISION
         )
         if any(each.index == end.index and each != end for each in ends):
             return False
-        # So must the requests, from the end back as far as both sides have them. An
-        # empty segment starts after its own end, but we still need that entry's term.
+        # Take our entries in the segment's range, and always the one at ``end``. For a
+        # segment without entries, ``first_index`` is ``end.index + 1``.
         first = min(header.first_index, end.index)
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
-        stored = without_tokens(body.requests)  # Older segments still have logins.
-        pairs = zip(reversed(requests(own)), reversed(stored), strict=False)
-        return own[-1].term == end.term and all(a == b for a, b in pairs)
+        if own[-1].term != end.term:
+            return False
+        # ``payloads`` blanks logins. Older releases uploaded them, so blank those too.
+        ours, theirs = payloads(own), without_logins(body.requests)
+        # Both lists end at ``end``, but we may have dropped the segment's first
+        # entries. So align them at the end, and compare as far back as both go.
+        pairs = zip(reversed(ours), reversed(theirs), strict=False)
+        return all(a == b for a, b in pairs)
 
     def _has_other_last_request(self, header: SegmentHeader) -> bool:
         """Return whether the last request up to a segment's end differs from ours.
@@ -250,26 +275,28 @@ class Backlog:
         return their_index > self.start_index
 
 
-def pages(entries: Sequence[Entry], end: LogPosition) -> Iterator[CommittedBatch]:
+def batches_from_log(
+    entries: Sequence[Entry], end: LogPosition
+) -> Iterator[CommittedBatch]:
     """Cut entries from the log into batches that are small enough to drop one by one.
 
     ``end`` is the position after the last entry. The log has no times, so all entries
-    get the present one, and count as late.
+    get the present one, and count as late: they were committed before that time.
     """
     time_us = now_us()
     start = size = 0
     for stop, entry in enumerate(entries, 1):
         size += len(entry.data) + ENTRY_OVERHEAD_BYTES
         is_last = stop == len(entries)
-        if size >= PAGE_BYTES or is_last:
-            page = entries[start:stop]
+        if size >= LOG_BATCH_BYTES or is_last:
+            batched = entries[start:stop]
             position = (
                 end
                 if is_last
                 else LogPosition(entry.index, entry.term, UNKNOWN_REVISION)
             )
-            times_us = [time_us] * len(page)
-            yield CommittedBatch(page, times_us, position, late_count=len(page))
+            times_us = [time_us] * len(batched)
+            yield CommittedBatch(batched, times_us, position, late_count=len(batched))
             start = stop
             size = 0
 

@@ -6,10 +6,14 @@ taken in these cases:
 
 =====================================  ===============================================
 the span has no base                   nothing can be restored without one
-the newest base has failed its check   it, or a segment after it, is lost or damaged
+the chain check has failed             the base or a later segment is lost or damaged
 ``--archive-base-interval`` is over    the retention can then delete the older objects
 the log after the base has grown long  replaying it would make a restore slow
 =====================================  ===============================================
+
+The *chain check* is not done here. ``maintenance.py`` reads back the newest base and
+the segments after it, just after each new base and then every
+``--archive-check-interval``. It reports the result in the ``WriterState``.
 
 A base is uploaded in parts. Its header goes last, so a base with a header is complete.
 
@@ -47,16 +51,18 @@ LOG_TO_BASE_RATIO = 2
 this multiple of that base's size.
 """
 DELAY_MAX_S = 600.0
-"""The longest back-off between two bases. It doubles until one passes its check, so
-that a bucket that is full, or loses objects, does not get one base after another.
+"""The longest back-off between two bases. The back-off doubles with each base, until
+one passes the chain check. Otherwise, a bucket that is full, or loses objects, would
+get one base after another.
 """
 
 
 class _WriterStoppedError(Exception):
     """Abandons an upload, because the member no longer writes to that span.
 
-    ``step`` suppresses it. If it counted as a failure, a shutdown would stop waiting,
-    although the member may have begun another span, whose base is yet to come.
+    ``step`` suppresses it, because it is no failure. A shutdown waits until the current
+    span has a base, but gives up once ``step`` raises a non-transient error. The member
+    may have begun another span, whose base is still worth that wait.
     """
 
 
@@ -82,7 +88,8 @@ class BaseUploader:
     ) -> None:
         """``current`` returns the writer's state, or None if this member may not upload.
 
-        ``upload_to`` is ``SegmentUploader.upload_to``.
+        ``upload_to(state, index)`` uploads the entries up to ``index`` as segments. It
+        returns the new tail, or None if the member cannot continue that span.
         """
         self._options = options
         self._archive = options.archive
@@ -97,13 +104,19 @@ class BaseUploader:
         self._uploaded: BaseHeader | None = None
         """The result of the last upload; None if that has not finished."""
         self._without_base: WriterState | None = None
-        """The last state whose span ``_adopt_base`` has listed in vain."""
+        """The last state whose span had no base, so that it is not listed again."""
         self.uploading = ""
-        """The ID of the base that is being uploaded."""
+        """The ID of the base that is being uploaded. ``Maintenance`` deletes the parts
+        of bases that have no header, and must spare this one's.
+        """
         self.is_closing = False
-        """Set to skip periodic bases, and to cut short the back-off of a part."""
+        """Set by ``Archiver`` at shutdown. Periodic bases are then skipped, and a
+        failed write of an object is retried almost at once.
+        """
         self.abandoned = 0
-        """The number of uploads that may have left parts behind."""
+        """The number of unfinished uploads. Whenever it grows, ``Maintenance`` deletes
+        the parts that they have left behind.
+        """
 
     def begin_span(self, state: WriterState, backup: PendingBase) -> None:
         """Queue a new span's first base. The segment uploader's thread calls this."""
@@ -125,6 +138,7 @@ class BaseUploader:
             return True
         if state is None:
             return False
+        # ``unchecked_since_us`` is None once the chain check has passed.
         has_passed_check = state.base is not None and state.unchecked_since_us is None
         if has_passed_check and state.base is self._uploaded:
             # The bucket has kept our last base, so the back-off ends.
@@ -143,7 +157,7 @@ class BaseUploader:
 
     def _adopt_base(self, state: WriterState) -> bool:
         """Set ``state.base`` to an earlier leader's base; return False if there is none."""
-        if state is self._without_base:  # List each span only once.
+        if state is self._without_base:
             return False
         if bases := catalog.read_bases(self._archive, state.span, problems=[]):
             state.base = bases[-1]
@@ -197,6 +211,7 @@ class BaseUploader:
                 id=base_id,
                 position=stream.position,
                 time_us=time_us,
+                # ``tail`` is from before the backup, so it has no entry after the base.
                 first_segment=tail.number + 1,
                 logged_bytes=tail.header.logged_bytes,
                 size_bytes=sum(sizes),
@@ -227,7 +242,10 @@ class BaseUploader:
         must not land among them. A base has a unique name, so its upload would succeed
         anyway. A segment's fails, because the copy has taken its number.
 
-        Returns the time of the entry ``index``, or 0 if the segments go beyond it.
+        Returns the time of the entry ``index``, as a lower bound for the base's time.
+        If the segments go beyond that entry, the tail has only a later entry's time, so
+        the result is 0: no bound. The base then keeps the backup's own time, which is
+        too early only if the clock went back between that entry and the backup.
         """
         last = self._upload_to(state, index)
         head = catalog.read_head(self._archive, state.span, problems=[])

@@ -32,7 +32,10 @@ class TransientError(StorageError):
         self.cause = cause
         """A few words, for a progress bar."""
         self.is_response = is_response
-        """True if the server has responded, which shows that its address is right."""
+        """True if the server has responded, which shows that its address is right.
+
+        ``RetryingBucket`` gives up much sooner on a server that never has.
+        """
 
 
 class ConflictError(TransientError):
@@ -98,7 +101,10 @@ class Bucket(ABC):
         return self.folders("")
 
     def is_absent(self) -> bool:
-        """Return whether the location does not exist, although it lists as empty."""
+        """Return whether the location does not exist, although it lists as empty.
+
+        That suggests a typo or a missing mount, so an empty member refuses to start.
+        """
         return False
 
 

@@ -1,7 +1,7 @@
 """Finds what an archive contains, from listings and headers. No key is needed.
 
-A *timeline* is one store's history. A *span* is a part of it without gaps, and is named
-``TIMELINE/NUMBER``. It has *base backups*, full copies of the store, and numbered
+A *timeline* is one store's history. A *span* is a section of it without gaps, and is
+named ``TIMELINE/NUMBER``. It has *base backups*, full copies of the store, and numbered
 *segments* with the log entries after them. Its *tail* is the last segment. Its *head*
 is a small object with the number of a recent segment; *marks* replace it in a bucket
 that forbids overwriting. ``objects.py`` has the names of all of these.
@@ -91,7 +91,7 @@ class Span(NamedTuple):
     back, a time can occur twice, and ``clock_steps.py`` narrows this to one occurrence.
     """
     warning: str = ""
-    """Shown after such a restore, if the time occurs more than once."""
+    """Set by ``clock_steps.py`` if the time occurs twice; the restore shows it."""
 
     @property
     def timeline(self) -> str:
@@ -248,7 +248,10 @@ def read_head(archive: Archive, span: str, problems: list[str]) -> int:
 
 
 def write_mark(archive: Archive, span: str, number: int) -> None:
-    """Record a recent segment's number, as the head does, but under a new name."""
+    """Record a recent segment's number, as the head does, but under a new name.
+
+    The object ``marked`` only tells readers that the span has marks to list.
+    """
     archive.write(f"{span}/marked", Head(number))
     archive.write(f"{span}/marks/{numbered(number)}", Head(number))
 
@@ -266,7 +269,9 @@ def read_marks(archive: Archive, span: str) -> list[int]:
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
     """Return whether the head shows that someone else has written segment ``number``.
 
-    The caller must not have moved the head that far itself.
+    A writer's own head trails its uploads. So it passes the number of a segment that it
+    has just written, or is about to, and only a successor can have moved the head
+    there.
     """
     return read_head(archive, span, []) >= number
 
@@ -274,7 +279,7 @@ def is_overtaken(archive: Archive, span: str, number: int) -> bool:
 def has_vanished(archive: Archive, tail: Tail) -> bool:
     """Return whether a directory has lost a whole span, as when a mount changes.
 
-    A remote bucket is not asked, because each request costs money.
+    The writer polls this, so a remote bucket is not asked: each call would cost money.
     """
     bucket, span = archive.bucket, tail.span
     if bucket.is_remote or bucket.stat(span, [single(tail.number).path]):
@@ -325,7 +330,8 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     except DamagedObjectError:
         return []
     parent = start.origin.parent
-    # The store may have taken writes between its restore and the timeline's start.
+    # The store may have taken writes between its restore and the timeline's start. The
+    # writer sets one of these two fields only if it has not.
     begins_with_parent = parent is not None and (parent.is_start or parent.bumped_to)
     if not begins_with_parent:
         return []

@@ -17,7 +17,7 @@ from revstore_archive.segment_files import SegmentFile, cover, list_merged
 CHECK_BYTES = 16 << 20
 """A check stops after reading this much."""
 OBJECT_BYTES = 64 << 10
-"""Each object counts as at least this large, which bounds the number of requests."""
+"""Each object counts as at least this large, which bounds the number of downloads."""
 
 
 class Chain:
@@ -28,10 +28,15 @@ class Chain:
         self.span = span
         self.base = base
         self.merged = list_merged(archive, span, base.first_segment)
-        """The files that each hold several segments, as of the last listing."""
+        """The files that each hold several segments: those of the last listing, and
+        those that ``Merger`` has written since.
+        """
         self.sizes: dict[str, int] = {}
-        """Lower bounds for the objects' uncompressed sizes, by path. The check does not
-        need them, but its listing supplies them for ``merging.py``.
+        """Lower bounds for the objects' uncompressed sizes, by path.
+
+        Only ``Merger`` needs them, to plan merges that fit in memory. The check's
+        listing supplies the compressed sizes. ``Maintenance`` and ``Merger`` enter the
+        real ones of the segments that they have seen.
         """
         self._versions: dict[str, str] = {}
         """Each object's ``Stat.version`` when it was first listed, or last read."""

@@ -6,8 +6,8 @@ increase would let one wrong date spoil all later ones. So the writer records ea
 *pass*. If the clock is set back from 10:30 to 10:00, then 10:15 occurs in two passes,
 and a restore to that time first picks one of them (``resolve_time``).
 
-A *timeline* is one store's history in the archive, and a *span* is a part of it without
-gaps, with *base backups* from which a restore can start.
+A *timeline* is one store's history in the archive, and a *span* is a section of it
+without gaps, with *base backups* from which a restore can start.
 """
 
 from __future__ import annotations

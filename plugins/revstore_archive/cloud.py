@@ -31,7 +31,7 @@ from revstore_archive.cloud_errors import (
     status_of,
     summary,
 )
-from revstore_archive.cloud_library import from_url, imported, load_obstore
+from revstore_archive.cloud_library import from_url, load_obstore, ordinary_obstore
 from revstore_archive.cloud_settings import read_settings
 
 SILENCE_S = 30.0
@@ -46,9 +46,12 @@ NO_TIMEOUT = timedelta(days=30)
 RETRIES = 2
 """Few, because the callers retry by themselves."""
 PROBE = "zz-revstore-probe"
-"""An empty object that tests listings. obstore reads any XML or HTML page as an empty
-listing, so only one that shows this object can be trusted. The name sorts last, so a
-listing that has it was not cut short.
+"""The name of an empty object, with which ``verified_folders`` tests a listing.
+
+A proxy or a wrong endpoint may answer with status 200 and some other XML or HTML page.
+obstore finds no names in that page, and reports an empty bucket instead of an error. A
+listing that has this object must be from the real bucket. The name sorts last, so such
+a listing is also complete.
 """
 CHECKSUM = {"checksum_algorithm": "sha256"}
 CHECKSUM_HEADER = "x-amz-checksum"
@@ -64,24 +67,28 @@ class CloudBucket(Bucket):
         self.url = url.public.rstrip("/")
         self._scheme = url.scheme
         self._settings = settings = read_settings(url)
-        self._stores: dict[tuple[Any, float, bool], Any] = {}
+        self._clients: dict[tuple[Any, float, bool], Any] = {}
         """obstore's clients, which it calls stores, by the arguments of ``_open``."""
         self._upload_rate: float = UPLOAD_BYTES_PER_S
         self._has_checksums = settings.has_checksums
         """True if uploads carry a checksum. S3's Object Lock requires one, but some
-        other S3 servers reject it.
+        other S3 servers reject it. So unless the server is Amazon's, this is False
+        until ``_put`` finds that one is required.
         """
         try:
-            self._location = from_url(
+            self._template = from_url(
                 self.url,
                 config=settings.config,
                 credential_provider=settings.credentials,
             )
-            # Create a client now, to check the settings. That makes no request, so it
-            # needs no ``load_obstore``, even after a fork.
-            self._open(imported, SILENCE_S)
+            """A client that makes no requests. obstore has parsed the URL into it, and
+            ``_open`` copies its class, prefix and settings.
+            """
+            # Create a client now, to check the settings. That makes no request, so the
+            # ordinary module will do, even after a fork.
+            self._open(ordinary_obstore, SILENCE_S)
         except BaseException as exc:
-            kinds = (imported.exceptions.BaseError, ValueError, KeyError)
+            kinds = (ordinary_obstore.exceptions.BaseError, ValueError, KeyError)
             if isinstance(exc, kinds) or is_panic(exc):
                 raise ConfigError(f"cannot use {self.url}: {summary(exc)}") from None
             raise
@@ -92,27 +99,29 @@ class CloudBucket(Bucket):
     def _open(self, obstore: Any, silence_s: float, has_checksums: bool = False) -> Any:
         """Return a cached client. Each has a fixed timeout, so there are several.
 
-        ``obstore`` is the module to create it with (``cloud_library.py``).
+        ``obstore`` is the module to create it with. In a forked child, the ordinary one
+        hangs on every request, so ``load_obstore`` returns a second copy there.
         """
         key = obstore, silence_s, has_checksums
-        if key not in self._stores:
-            location, settings = self._location, self._settings
+        if key not in self._clients:
+            template, settings = self._template, self._settings
             silence = timedelta(seconds=silence_s)
             options = settings.client
             # Limit the silence, not the whole request, unless the URL sets a timeout.
             if "timeout" not in options:
                 options = {"timeout": NO_TIMEOUT, "read_timeout": silence} | options
             defaults = CHECKSUM if has_checksums else {}
-            # Such as S3Store. ``location`` may be from another copy of the module.
-            store_class = getattr(obstore.store, type(location).__name__)
-            self._stores[key] = store_class(
-                prefix=location.prefix,
-                config=defaults | location.config | settings.overrides,
+            # The template's class, such as S3Store, belongs to the ordinary module.
+            # ``obstore`` may be a copy with classes of its own, so look it up by name.
+            client_class = getattr(obstore.store, type(template).__name__)
+            self._clients[key] = client_class(
+                prefix=template.prefix,
+                config=defaults | template.config | settings.overrides,
                 client_options=options,
                 retry_config={"max_retries": RETRIES, "retry_timeout": silence},
                 credential_provider=settings.credentials,
             )
-        return self._stores[key]
+        return self._clients[key]
 
     def get(self, name: str) -> bytes | None:
         """Download an object, and resume after each break that follows some progress."""
@@ -122,8 +131,8 @@ class CloudBucket(Bucket):
             options: Any = {"range": {"offset": size}} if size else {}
             try:
                 with self._request("read") as obstore, _suppress_missing(obstore):
-                    store = self._open(obstore, SILENCE_S)
-                    response = obstore.get(store, name, options=options)
+                    client = self._open(obstore, SILENCE_S)
+                    response = obstore.get(client, name, options=options)
                     chunks.extend(map(bytes, response.stream(min_chunk_size=1)))
                     return b"".join(chunks)
                 return None  # Reached only through ``_suppress_missing``.
@@ -159,9 +168,9 @@ class CloudBucket(Bucket):
         mode = "overwrite" if replace else "create"
 
         def send(obstore: Any, has_checksums: bool) -> bool:
-            store = self._open(obstore, silence_s, has_checksums)
+            client = self._open(obstore, silence_s, has_checksums)
             try:
-                obstore.put(store, name, data, mode=mode, use_multipart=False)
+                obstore.put(client, name, data, mode=mode, use_multipart=False)
             except obstore.exceptions.AlreadyExistsError as exc:
                 # obstore raises this for every 409, also for a refused overwrite.
                 if replace or not is_taken(self._scheme, exc):
@@ -207,10 +216,10 @@ class CloudBucket(Bucket):
     def _children(self, folder: str) -> tuple[list[str], list[str]]:
         """Return the names of the subfolders, and those of the objects."""
         with self._request("list") as obstore:
-            store = self._open(obstore, SILENCE_S)
-            listing = obstore.list_with_delimiter(store, folder or None)
-        objects = [_last_part(item["path"]) for item in listing["objects"]]
-        return sorted(map(_last_part, listing["common_prefixes"])), objects
+            client = self._open(obstore, SILENCE_S)
+            listing = obstore.list_with_delimiter(client, folder or None)
+        objects = [_last_name(item["path"]) for item in listing["objects"]]
+        return sorted(map(_last_name, listing["common_prefixes"])), objects
 
     def objects(self, folder: str, after: str = "") -> list[str]:
         with self._request("list"):
@@ -225,8 +234,8 @@ class CloudBucket(Bucket):
         """Yield the pages of a listing, with paths relative to the folder."""
         offset = f"{folder}/{after}" if after else None
         obstore = load_obstore()
-        store = self._open(obstore, SILENCE_S)
-        pages = obstore.list(store, folder, offset=offset, chunk_size=PAGE_NAMES)
+        client = self._open(obstore, SILENCE_S)
+        pages = obstore.list(client, folder, offset=offset, chunk_size=PAGE_NAMES)
         for page in pages:
             yield {
                 item["path"][len(folder) + 1 :]: Stat(
@@ -262,5 +271,5 @@ def _suppress_missing(obstore: Any) -> suppress:
     return suppress(FileNotFoundError, obstore.exceptions.NotFoundError)
 
 
-def _last_part(path: str) -> str:
+def _last_name(path: str) -> str:
     return path.rstrip("/").rpartition("/")[2]

@@ -33,9 +33,9 @@ _was_imported_before = "obstore" in sys.modules
 """True if the application imported obstore before this module did. The process may have
 forked in between, which ``_importer_pid`` would not show.
 """
-imported: Any = import_module("obstore")
+ordinary_obstore: Any = import_module("obstore")
 """The ordinary module. It can check settings, but requests need ``load_obstore``."""
-from_url = imported.store.from_url
+from_url = ordinary_obstore.store.from_url
 _submodules = {
     name: module
     for name, module in list(sys.modules.items())
@@ -62,12 +62,12 @@ def load_obstore() -> Any:
 def _choose(is_forked: bool) -> Any:
     """Return the ordinary module if it is known to work here, and otherwise a copy."""
     if not is_forked and not _was_imported_before:
-        return imported
+        return ordinary_obstore
     try:
         return _load_copy()
     except ImportError as exc:
         if not is_forked:  # The fork was only a possibility, so try the original.
-            return imported
+            return ordinary_obstore
         raise ConfigError(
             "archive: this process was forked from one that has used a bucket, and "
             f"cannot load obstore again ({exc}); {ADVICE}"
@@ -101,7 +101,7 @@ def _temporary_file() -> tuple[IO[bytes], str]:
 
 def _load_from(create: Callable[[], tuple[IO[bytes], str]]) -> Any:
     """Copy the extension to the file that ``create`` opens, and load it from there."""
-    extension = native.internal("obstore", imported, "_obstore")
+    extension = native.internal("obstore", ordinary_obstore, "_obstore")
     try:
         file, path = create()
         with file:

@@ -226,7 +226,7 @@ def _is_http_url(text: str) -> bool:
 def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
     """Return the URL's keys or token as an obstore provider would, or None."""
     found: dict[str, Any] = {}
-    # obstore loads a Google account itself, but would prefer the variable below to it.
+    # obstore loads a Google account itself, but would prefer GOOGLE_BEARER_TOKEN to it.
     has_account = any(re.match("service_account|application_cred", n) for n in config)
     if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
         found = {name: config[name] for name in USER_KEYS[scheme]}

@@ -1,8 +1,8 @@
 """The command ``revstore archive``: ``list``, ``verify`` and ``keygen``.
 
 This module parses and prints, and ``inspection.py`` does the work. A *timeline* is one
-store's history in the archive, and a *span* is a part of it without gaps. A *base* is a
-full backup, on which a restore replays the later changes.
+store's history in the archive, and a *span* is a section of it without gaps. A *base*
+is a full backup, on which a restore replays the later changes.
 
 The docstrings of the commands are their help texts.
 """

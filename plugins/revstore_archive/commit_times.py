@@ -30,6 +30,7 @@ SPARE_RECORDS = 10_000
 
 _MODE = 0o600
 _UNKNOWN_TERM = 0
+"""The term of a record that ``_records_from`` has made up."""
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
@@ -50,7 +51,10 @@ class TimeRecord(NamedTuple):
 
 
 class CommitTimes:
-    """The file. ``restore_times`` runs on the member's thread, and ``save`` on any."""
+    """Saves the backlog's times, and gives an earlier process's back to its entries.
+
+    ``with_saved_times`` runs on the member's thread, and ``save`` on any.
+    """
 
     def __init__(self, directory: Path | None, backlog: Backlog) -> None:
         self._path = directory and directory / FILE
@@ -64,25 +68,26 @@ class CommitTimes:
         """The number of valid records in the file."""
         self._saved_index = self._records[-1].last if self._records else 0
 
-    def restore_times(self, batch: CommittedBatch) -> Iterator[CommittedBatch]:
-        """Yield a batch in parts, with the times that an earlier process has saved.
+    def with_saved_times(self, batch: CommittedBatch) -> Iterator[CommittedBatch]:
+        """Yield a batch's entries, with the times that an earlier process has saved.
 
         After a restart, entries come from the log again, without their times and
-        revisions. The records supply both. A batch has room only for its last entry's
-        revision, so each record becomes a part of its own.
+        revisions. The records supply both. A ``CommittedBatch`` holds only one
+        revision, that of its last entry. To keep each record's revision, the batch is
+        split into smaller ones, one for each record.
         """
         records, entries = self._records, batch.entries
         first = batch.end.index + 1 - len(entries)
         if records and first > records[-1].last:
             records.clear()  # The member is past all that the earlier process saw.
-        done = 0
+        done = 0  # The number of entries that have been yielded.
         for record in _records_from(records, first):
-            part = entries[done : record.last + 1 - first]
-            if not part:
+            covered = entries[done : record.last + 1 - first]
+            if not covered:
                 break  # The batch has ended.
-            last, revision = part[-1], UNKNOWN_REVISION
-            # The batch may end before the record does, whose term and revision are then
-            # those of a later entry.
+            last, revision = covered[-1], UNKNOWN_REVISION
+            # A record's term and revision are those of its last entry. They are of no
+            # use if the batch ends before that entry, or if the record is made up.
             if last.index == record.last and record.term != _UNKNOWN_TERM:
                 if last.term != record.term:
                     break  # The records are from another log.
@@ -90,10 +95,10 @@ class CommitTimes:
             if last.index == batch.end.index and batch.end.revision != UNKNOWN_REVISION:
                 revision = batch.end.revision
             end = LogPosition(last.index, last.term, revision)
-            times_us = [record.time_us] * len(part)
-            late_count = len(part) if record.is_late else 0
-            yield CommittedBatch(part, times_us, end, late_count)
-            done += len(part)
+            times_us = [record.time_us] * len(covered)
+            late_count = len(covered) if record.is_late else 0
+            yield CommittedBatch(covered, times_us, end, late_count)
+            done += len(covered)
         # The remaining entries keep the times that they came with.
         if not done:
             yield batch

@@ -2,10 +2,11 @@
 
 A *deployment* is one installation of a store, named by its ``--initial-cluster-token``.
 A *drill* is a trial restore beside the running original. A *timeline* is one store's
-history in the archive, and a ``Span`` is a part of one. The newest timeline is no safe
-choice: it may be a drill's, and an idle original looks just like a stopped one.
+history in the archive, and a ``Span`` is a section of one. The newest timeline is no
+safe choice: it may be a drill's, and an idle original looks just like a stopped one.
 
-So a restore takes the first of these that has the requested moment, its *target*:
+So a restore follows the first of these rules that finds its *target*, the requested
+moment:
 
 1. The timelines with its own token.
 2. The timelines that were written at its own URLs, as before a change of the token.
@@ -40,14 +41,18 @@ from revstore_archive.selection import choices, has_target, reaches
 CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
 """Finds members' records in a base backup's raw bytes, which spares opening the file."""
 RECORD_BYTES_MAX = 4096
-"""The overlap between two parts of a backup, for a record that straddles them."""
+"""This much of a base's part is searched again with the next part, in case a member's
+record straddles the two.
+"""
 SEVERAL = "the archive has timelines of several deployments"
 
 
 def spans_for(
     archive: Archive, spans: list[Span], deployment: Deployment | None, target: Target
 ) -> list[Span]:
-    """Return the spans that a restore may use. Without a deployment, rule 3 applies.
+    """Return the spans that a restore may use, by the three rules above.
+
+    ``deployment`` is the one to restore for. If it is None, only rule 3 applies.
 
     Raises:
         ConfigError: any of several stores may be the one that is meant.
@@ -100,7 +105,7 @@ def _describe(timeline: str, token: str | None) -> str:
 def _own_timelines(
     archive: Archive, spans: list[Span], deployment: Deployment
 ) -> Iterator[set[str]]:
-    """Yield the timelines for rule 1, and then those for rule 2."""
+    """Yield the timelines with our token (rule 1), then those at our URLs (rule 2)."""
     by_timeline = deployments_of(spans)
     recorded = {name: owner for name, owner in by_timeline.items() if owner}
     unrecorded = by_timeline.keys() - recorded.keys()
@@ -166,8 +171,8 @@ def _published_urls(data: bytes) -> Collection[str]:
 def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
     """Raise ConfigError if the newest store ran elsewhere, and an older one ran here.
 
-    A drill that was given the original's token has such a timeline. So has a store that
-    has moved, and only the user knows which it was.
+    "Here" is at the deployment's peer URLs. The newest may be a drill that was given
+    the original's token, or the original after a move. Only the user knows which.
     """
     fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
     urls = set(deployment.peer_urls)
@@ -224,6 +229,7 @@ def _fits(span: Span, target: Target) -> bool:
 
     The user may then mean that store, even if the target has expired from its timeline.
     """
+    # A restored store's own history begins at the revision that it was restored to.
     inherited = span.last.origin.revision if span.last else 0
     starts_later = target.revision is not None and inherited > target.revision
     return reaches(span, target) and not starts_later

@@ -10,7 +10,7 @@ there. The difficulty is that etcd needs the token only for a cluster's first st
 member with the default token may thus belong to any deployment. Its peer URLs, and those
 in its member list, are then compared with the owner's.
 
-A ``Span`` is a part of a timeline, a ``Tail`` is its last segment, and the ``Feed``
+A ``Span`` is a section of a timeline, a ``Tail`` is its last segment, and the ``Feed``
 describes the running member. ``deployment_choice.py`` has the rules for restores.
 """
 
@@ -40,7 +40,8 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
     if owner.token == token:
         return True
     # A different token is acceptable in one case. A member that joins a Raft cluster
-    # needs no token, so it often has the default one.
+    # needs no token, so it often has the default one. A local log shows that it is a
+    # Raft member, and not one of an external log such as PostgreSQL.
     is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
     # But it must have joined the owner's cluster. A copy that has become a cluster of
     # its own lists none of the owner's members.
@@ -57,8 +58,8 @@ def deployment_to_record(feed: Feed, previous: SegmentHeader | None) -> Deployme
     owner = previous.deployment if previous else None
     if owner is None or owner.token == feed.deployment.token:
         owner = feed.deployment
-    # The flags do not name the members that were added later, so add those in the member
-    # list. On a copied disk, however, that list has the original's members.
+    # --initial-cluster does not name the members that were added later, so add those in
+    # the member list. On a copied disk, however, that list has the original's members.
     listed = () if feed.has_moved() else feed.listed_urls()
     return replace(owner, peer_urls=tuple(sorted({*owner.peer_urls, *listed})))
 
@@ -73,7 +74,7 @@ def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
 def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
     """Return the timelines' spans that are not known to be another deployment's."""
     if deployment.token == DEFAULT_TOKEN:
-        return spans  # A restart needs no token, so the flag may have been removed.
+        return spans  # A restart needs no token, so ours may have been any.
     by_timeline = deployments_of(spans)
     return [
         span
@@ -85,7 +86,7 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
 
 
 def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
-    """Return the tails of a member's own deployment, for ``start_check.py``."""
+    """Return the tails that a starting member must not be behind: its deployment's."""
     former = _former_timelines(feed, tails)
     return [t for t in tails if t.timeline in former or may_continue(feed, t.header)]
 
@@ -94,13 +95,13 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     """Return the timelines that a store wrote under a token that its flags now omit.
 
     Suppose that a store archives as "prod", and is restarted from a stale disk without
-    the flag, which a restart does not need. It may not continue the timeline of "prod".
+    a token, which a restart does not need. It may not continue the timeline of "prod".
     But the check at startup must still compare with it, to notice the stale disk.
     """
     if feed.deployment.token != DEFAULT_TOKEN:
         return set()
     # A member at another peer URL may be a copy, to which those timelines do not belong.
-    # But if that URL is the default one, its flag may just have been omitted too.
+    # But the default URL may only mean that the restart has omitted the URL's flag too.
     if feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls:
         return set()
     tokens: dict[str, str] = {}  # By timeline.

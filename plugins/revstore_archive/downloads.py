@@ -44,8 +44,8 @@ class Downloads:
     reader verifies each object's checksum, and downloads a torn one again.
     """
 
-    def __init__(self, parent: Path, url: str) -> None:
-        self.path = parent / f"{PREFIX}{_digest(f'{os.getuid()} {url}')[:12]}"
+    def __init__(self, directory: Path, url: str) -> None:
+        self.path = directory / f"{PREFIX}{_digest(f'{os.getuid()} {url}')[:12]}"
         self._is_usable = False
         with suppress(OSError):
             self.path.mkdir(0o700, exist_ok=True)

@@ -4,8 +4,8 @@ One member of a cluster may have been started without ``--archive-key-file``. No
 would fail when it becomes the leader, so the secrets would leak unnoticed. The archive
 has no setting for encryption, so the newest object that has a body decides.
 
-A *timeline* is one store's history, a *span* is a part of it, and a *deployment* is the
-installation that wrote it. ``__init__.py`` has all the terms.
+A *timeline* is one store's history, a *span* is a section of it, and a *deployment* is
+the installation that wrote it. ``__init__.py`` has all the terms.
 """
 
 from __future__ import annotations

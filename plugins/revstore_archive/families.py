@@ -14,7 +14,7 @@ A timeline records a family ID when it starts. A reader corrects that in two cas
    at revision 100, and the new one begins at 100 or later, they are one family. If it
    begins at 80, the store's disk was stale, and the timeline is a family of its own.
 
-A ``Span`` is a part of a timeline, and a ``Tail`` is a timeline's last segment. The
+A ``Span`` is a section of a timeline, and a ``Tail`` is a timeline's last segment. The
 ``Origin`` in each segment's header has the recorded ID.
 """
 
@@ -63,9 +63,9 @@ def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
         origin = end.origin
         family = corrected.setdefault(origin.family, origin.family)
         missed = [name for name in family_of if _has_missed(end, ends[name])]
-        if origin.succeeds:  # Case 1.
+        if origin.succeeds:  # Case 1: forced in another's place.
             family = corrected.get(origin.succeeds, origin.succeeds)
-        elif missed and _continues(end, ends[missed[-1]]):  # Case 2.
+        elif missed and _continues(end, ends[missed[-1]]):  # Case 2: mounted late.
             family = family_of[missed[-1]]
         elif missed:  # Case 2, with a stale disk.
             family_of[timeline] = timeline  # Equal to no other family.
@@ -78,7 +78,8 @@ def _has_missed(later: SegmentHeader, earlier: SegmentHeader) -> bool:
     """Return whether a store began a timeline without seeing its own earlier one."""
     origin = later.origin
     is_same_store = bool(later.store_ids & earlier.store_ids)
-    # Older headers have no origin. Their ``seen`` is None too, but means nothing.
+    # ``seen`` is None if the archive looked empty when the timeline began. Older
+    # headers have no origin, so their ``seen`` is None too, but means nothing.
     has_origin = origin.revision != 0
     return is_same_store and has_origin and origin.seen is None
 

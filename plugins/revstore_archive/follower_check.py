@@ -52,7 +52,9 @@ class FollowerCheck:
         self._change: _Change | None = None
         """The change to look for, or None during a pause."""
         self._picked_index = 0
+        """The member's last entry at the last pick."""
         self._term = 0
+        """The term of the member's last entry, to notice a new leader."""
         self._pause_s = self._grace_s
         self._pick_at = -inf
         """The monotonic time at which the pause ends."""
@@ -60,9 +62,9 @@ class FollowerCheck:
         """The monotonic time at which the grace period ends."""
         self._warned_at = -inf
         self.misses = 0
-        """The number of times that a change was missing; each counts as a failure."""
+        """The number of times that a change was missing, for the metric of failures."""
         self.missing_since_us: int | None = None
-        """The time of a change that the archive lacks, although it is overdue."""
+        """The time of an overdue change that the archive lacks, for the lag metric."""
 
     def step(self, is_draining: bool) -> bool:
         """Pick or look for a change, if that is due. Raises: StorageError."""

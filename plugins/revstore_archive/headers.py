@@ -1,7 +1,7 @@
 """The stored headers of the archive's objects, and the body of a segment.
 
-A *timeline* is one store's history, and a *span* is a part of it without gaps. A span
-has *base backups*, full copies of the store, and numbered *segments* with the log
+A *timeline* is one store's history, and a *span* is a section of it without gaps. A
+span has *base backups*, full copies of the store, and numbered *segments* with the log
 entries after them. ``__init__.py`` defines the other terms, and ``objects.py`` the
 envelope.
 
@@ -46,12 +46,15 @@ class Parent(msgspec.Struct, frozen=True):
     drops_nospace: bool = False
     """True if the restore left out NOSPACE alarms, so such a reader must drop them too."""
     bumped_to: int = 0
-    """Set instead of ``is_start`` if the timeline starts with this state, but the restore
-    raised its revision, to this one. A reader repeats that too.
+    """Set instead of ``is_start`` if the timeline starts with this state, but after a
+    jump: the restore raised the revision to this one. Such a reader repeats the jump
+    too.
     """
     is_automatic: bool | None = None
     """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
     the field; their restore counts as automatic if ``bumped_to`` is set.
+
+    ``start_check.py`` uses it to tell a store's replacement from a drill.
     """
 
 
@@ -98,7 +101,10 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     time_us: int
     """The time of the last entry."""
     logged_bytes: int
-    """The uncompressed size of the span's segments up to this one."""
+    """The uncompressed size of the span's segments up to this one. The difference
+    between two such values is the cost of a replay, which decides when a new base is
+    due.
+    """
     store_ids: frozenset[int]
     """The random IDs of the members' logs. A copy keeps them; a restore does not."""
     last_request: tuple[int, int] | None = None
@@ -132,7 +138,8 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     chosen_at: float | None = None
     """The Unix time, in seconds, at which ``--force-new-cluster`` last chose the
     store's data. It is 0 if that never happened, and None in headers that lack the
-    field.
+    field. A member that lacks this timeline's writes may start only if its own data was
+    chosen later (``start_check.py``).
     """
 
     @property
@@ -170,7 +177,9 @@ class SegmentBody(msgspec.Struct, frozen=True):
     terms: list[int]
     times_us: list[int]
     requests: list[bytes]
-    """Empty for elections, membership changes and logins, which a restore leaves out."""
+    """Each entry's data. It is empty for elections, membership changes and logins,
+    which a restore leaves out.
+    """
     late: list[int] = []
     """The offsets of the entries whose time is only an upper bound, because another
     leader or an earlier process committed them.
@@ -197,6 +206,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
     """Empty only in a stand-in base."""
     position: LogPosition
     time_us: int
+    """The time at which the backup was opened."""
     first_segment: int
     """A replay starts here: no earlier segment has entries after ``position``."""
     logged_bytes: int
@@ -206,6 +216,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
     hashes: StateHashes
     """Computed by the member from its own data, for ``revstore archive verify``."""
     elapsed_us: int = 0
+    """The timeline's age by monotonic clocks, which the retention goes by."""
 
     @property
     def is_stand_in(self) -> bool:
@@ -224,14 +235,14 @@ class PartHeader(msgspec.Struct, frozen=True):
     """
 
 
-def requests(entries: Sequence[Entry]) -> list[bytes]:
-    """Return ``SegmentBody.requests``."""
+def payloads(entries: Sequence[Entry]) -> list[bytes]:
+    """Return ``SegmentBody.requests``: for each entry, the data to replay, or b""."""
     normal = EntryType.NORMAL
-    return without_tokens([e.data if e.type is normal else b"" for e in entries])
+    return without_logins([e.data if e.type is normal else b"" for e in entries])
 
 
-def without_tokens(data: list[bytes]) -> list[bytes]:
-    """Blank the logins, which have a live token and change nothing that is restored."""
+def without_logins(data: list[bytes]) -> list[bytes]:
+    """Blank the logins: they have a live auth token, and a restore needs none."""
     tag = AUTHENTICATE_TAG
     return [b"" if tag in each and _is_login(each) else each for each in data]
 

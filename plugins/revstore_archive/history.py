@@ -1,6 +1,6 @@
 """Restores an archive to a *target*: a revision, a time, or the newest state.
 
-A *timeline* is one store's history in the archive. A *span* is a part of it without
+A *timeline* is one store's history in the archive. A *span* is a section of it without
 gaps: *base backups*, and *segments* with the log entries after them. A restore has
 three steps:
 
@@ -62,6 +62,7 @@ class ArchivedHistory(History):
         self._log_status = status_logger()
         self._archive = open_archive(url, values, self._report)
         self._deployment: Deployment | None = values.get(DEPLOYMENT)
+        """The deployment that the restored store will run in, if that is known."""
         self._plan()
 
     def _report(self, status: str) -> None:
@@ -86,6 +87,7 @@ class ArchivedHistory(History):
         if self._bases:
             base = self._bases[0]
             logged_bytes = span.last.logged_bytes if span.last else 0
+            # For the progress bar: the base, and all segments after it.
             self.size_bytes = base.size_bytes + max(logged_bytes - base.logged_bytes, 0)
 
     def replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
@@ -180,7 +182,7 @@ class ArchivedHistory(History):
             position.index,
             position.revision,
             was_newest=revision is None and time_us is None,
-            drops_nospace=True,
+            drops_nospace=True,  # A restore always drops these alarms.
             is_automatic=self._is_automatic,
         )
         # The new store keeps this note in its data. If it archives too, the note becomes
@@ -225,6 +227,7 @@ class ArchivedHistory(History):
     def _given_up(self) -> str:
         """Return a warning if ``--force-new-cluster`` gave up another timeline's writes."""
         by_timeline = origins(self._spans)
+        # The family in whose place this timeline's store was forced, if any.
         replaced = by_timeline.get(self._span.timeline, Origin()).succeeds
         if not replaced:
             return ""

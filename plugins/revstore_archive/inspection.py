@@ -1,11 +1,12 @@
 """Does the work of ``revstore archive list`` and ``revstore archive verify``.
 
-Both look at one *span* at a time: a part of a *timeline*, one store's history, that was
-uploaded without a gap. It has *base backups*, and numbered *segments* with the log
-entries after them. Listing goes by the objects' names, and verifying restores them.
+Both look at one *span* at a time: a section of a *timeline*, one store's history, that
+was uploaded without a gap. It has *base backups*, and numbered *segments* with the log
+entries after them. ``list`` goes mostly by the objects' names, so it notices a missing
+object, but may overlook a damaged one. ``verify`` downloads and replays everything.
 
-Listing divides a span into *ranges*. An intact span is one range. If a segment is lost,
-no replay gets past it, so the range ends there, and the next base starts another:
+``list`` divides a span into *ranges*. An intact span is one range. If a segment is
+lost, no replay gets past it, so the range ends there, and the next base starts another:
 
     bases       A           B           C
     segments    1  2  3  4  5  6  -  8  9  10
@@ -58,11 +59,11 @@ class VerifyResult(NamedTuple):
     problem: str = ""
 
 
-class _Stretch(NamedTuple):
-    """The segments that can be replayed on a base: up to a lost one, or else all."""
+class _ReplayLimit(NamedTuple):
+    """The point where a replay from a base ends: a lost segment, or the span's end."""
 
     end: Moment | None
-    """The moment after the last of them; None if there is no intact one."""
+    """The last moment that it reaches; None if no intact segment follows the base."""
     next_number: int
     """The number of the lost segment, or else the one after the span's last."""
 
@@ -72,15 +73,16 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
     stored = list_segment_files(archive, span.name)
     ranges: list[Range] = []
     family = span.last.origin.family if span.last else ""
-    stretch: _Stretch | None = None  # That of ``ranges[-1]``, while bases can join it.
+    limit: _ReplayLimit | None = None  # Of the current range; None if there is none.
     for base in _complete_bases(archive, span, problems):
-        # In the module's example, B is within A's stretch, and C is beyond it.
-        if stretch is None or base.first_segment > stretch.next_number:
-            stretch = _find_stretch(archive, span, base, stored, problems)
-            if stretch is None:
+        # A base beyond the limit starts a new range. In the example above, A's limit is
+        # segment 7, so B joins A's range, and C starts another.
+        if limit is None or base.first_segment > limit.next_number:
+            limit = _find_limit(archive, span, base, stored, problems)
+            if limit is None:
                 continue
             start = Moment(base.position, base.time_us)
-            ranges.append(Range(span.timeline, start, stretch.end or start, 0, family))
+            ranges.append(Range(span.timeline, start, limit.end or start, 0, family))
         ranges[-1] = _with_base(ranges[-1], base)
     if not span.has_base:
         problems.append(f"{archive.url}/{span.name} has no complete base backup")
@@ -99,13 +101,13 @@ def _complete_bases(
             problems.append(f"{archive.url}/{parts} has missing objects")
 
 
-def _find_stretch(
+def _find_limit(
     archive: Archive,
     span: Span,
     base: BaseHeader,
     stored: set[SegmentFile],
     problems: list[str],
-) -> _Stretch | None:
+) -> _ReplayLimit | None:
     """Follow the segments after a base. Returns None if the base has just expired."""
     # ``cover`` names a file for every segment, even for one that is not stored.
     needed = cover(stored, base.first_segment, span.last_number)
@@ -118,13 +120,14 @@ def _find_stretch(
         # Report the name under which the segment was uploaded.
         name = f"{span.name}/{single(next_number).path}"
         problems.append(str(archive.damaged(name, "is missing")))
-    return _Stretch(_last_moment(archive, span, files, problems), next_number)
+    return _ReplayLimit(_last_moment(archive, span, files, problems), next_number)
 
 
 def _with_base(current: Range, base: BaseHeader) -> Range:
     """Count a base in a range, and extend the range to it if necessary."""
-    # A base can be later than the last segment, if the entries just before it have not
-    # been uploaded. Its own moment can be restored all the same.
+    # A base is uploaded after its entries, but can still be beyond the range's end. The
+    # segment with its last entries may be lost, or the leader may have uploaded both
+    # after we read the span's end. The base's own moment can be restored all the same.
     if base.position.index > current.last.position.index:
         current = current._replace(last=Moment(base.position, base.time_us))
     return current if base.is_stand_in else current._replace(bases=current.bases + 1)

@@ -35,7 +35,8 @@ class Relation(Enum):
     """It is this member's, and the backlog has all entries after it."""
     GAP = auto()
     """It is this member's, but cannot be continued: entries after it are no longer in
-    the backlog, or it is closed, has another key, or may restore to other data.
+    the backlog, or it is sealed, has another encryption key, or may restore to other
+    data.
     """
     DAMAGED = auto()
     """It is this member's, but its last segments are lost."""
@@ -91,6 +92,7 @@ class LogMatcher:
             # Read ``start_index`` again: the backlog may just have dropped the entries.
             if end.index > backlog.start_index:
                 return Relation.DIVERGED  # We have these entries, and they differ.
+            # The tail is older than the backlog, so only our record can vouch for it.
             if not self._uploads.has(tail.span, tail.header):
                 return Relation.UNKNOWN
         # The segments are ours. But a copy of the store may have uploaded a base with
@@ -99,6 +101,7 @@ class LogMatcher:
         bases = catalog.read_bases(self._archive, tail.span, problems=[])
         for base in bases:
             if not self._is_own_position(base.position, tail):
+                # Before the backlog's start, we have no entries to prove a difference.
                 is_in_backlog = base.position.index > start_index
                 return Relation.DIVERGED if is_in_backlog else Relation.UNKNOWN
         # The span is ours. If a base's replay starts at segment 9, then 8 was written.

@@ -56,7 +56,9 @@ class Maintenance:
         self._chain: Chain | None = None
         self._merger: Merger
         """Made together with ``_chain``."""
-        self._check_at = self._warned_at = -inf
+        self._check_at = -inf
+        """The monotonic time at which the next check is due."""
+        self._warned_at = -inf
         self._merged_to = NO_HEAD
         """The head at which the last merge failed or found no work, or ``NO_HEAD``.
 
@@ -70,9 +72,9 @@ class Maintenance:
         abandoned parts were last deleted.
         """
         self.damage_count = 0
-        """The number of chains that were found damaged."""
+        """The number of chains that were found damaged, for the metric of gaps."""
         self.checked_us = 0
-        """The Unix time of the last check that passed."""
+        """The Unix time of the last check that passed, for the metrics."""
 
     def step(self) -> bool:
         """Do what is due; return whether there may be more."""
@@ -134,7 +136,7 @@ class Maintenance:
                 if not chain.reload():
                     self._on_damage(state, chain, exc)
                     return False
-        if state.broken_base is not None:
+        if state.broken_base is not None:  # The previous chain had failed its check.
             LOG.warn(
                 "the archive restores again, from a new base backup", span=chain.span
             )

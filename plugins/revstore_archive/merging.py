@@ -1,4 +1,4 @@
-"""Merges small segments into larger files, so that a restore needs few requests.
+"""Merges small segments into larger files, so that a restore needs few downloads.
 
 A *segment* is a numbered object with log entries; a busy leader uploads one each
 second. As in an LSM tree, there are levels: up to ``FAN_IN`` segments become one file,
@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from revstore.errors import ConfigError
 from revstore_archive.chain import Chain
 from revstore_archive.downloads import prefetch
-from revstore_archive.headers import SegmentBody, SegmentHeader, without_tokens
+from revstore_archive.headers import SegmentBody, SegmentHeader, without_logins
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.segment_files import (
     Segment,
@@ -67,7 +67,10 @@ class Merger:
                 self._replaced[file] = sources
 
     def merge(self, head: int) -> bool:
-        """Try one merge below segment number ``head``; return False if none is due."""
+        """Try one merge below segment number ``head``; return False if none is due.
+
+        The source files stay until ``delete_replaced`` is called.
+        """
         chain = self._chain
         if not (group := next(self._groups(chain.files(head - 1)), None)):
             return False
@@ -150,12 +153,13 @@ class Merger:
                 raise self._chain.archive.damaged(self._chain.span, problem)
             joined.terms.extend(body.terms[skip:])
             joined.times_us.extend(body.times_us[skip:])
-            # Older segments may still have logins, with their tokens.
-            joined.requests.extend(without_tokens(body.requests[skip:]))
+            # Older releases uploaded logins, with their auth tokens. Do not copy those.
+            joined.requests.extend(without_logins(body.requests[skip:]))
             joined.late.extend(done + n - skip for n in body.late if n >= skip)
         last = replace(
             headers[-1],
             first_index=first_index,
+            # Only older releases read this field. It must cover all the entries.
             has_etcd_rules=any(header.has_etcd_rules for header in headers),
         )
         return last, joined

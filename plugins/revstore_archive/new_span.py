@@ -1,4 +1,4 @@
-"""Starts and closes spans, the parts of a store's archived history that have no gaps.
+"""Starts and seals spans, the sections of a store's archived history without gaps.
 
 A span is a folder of numbered *segments* with log entries, and of *base backups* to
 replay them on. It starts with segment 0, which has no entries, and only records the
@@ -117,7 +117,8 @@ class SpanStarter:
             if is_first_state:
                 origin = _origin_of_new_store(origin, end.revision)
             origin = replace(origin, first_revision=end.revision)
-        # Unless a restore has said otherwise, the timeline's own writes begin here.
+        # ``origin.revision`` is the revision that the timeline inherits. A restore has
+        # set it already; otherwise, the timeline's own writes begin here.
         if not origin.revision:
             origin = replace(origin, revision=end.revision)
         header = SegmentHeader(
@@ -149,15 +150,17 @@ class SpanStarter:
 def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     """Record that a timeline starts just as its store was created or restored.
 
-    ``revision`` is the store's first. The marks that this sets on the parent allow a
-    stand-in base: a reader may rebuild the parent, and replay this timeline on it.
+    ``revision`` is the store's first. This sets the parent's ``is_start`` or
+    ``bumped_to``. Either allows a stand-in base: a reader may rebuild the parent, and
+    replay this timeline on it.
     """
     parent = origin.parent
     if parent and parent.revision == revision:
         return replace(origin, parent=replace(parent, is_start=True))
-    # The store starts above its parent, so the restore has raised the revision, and a
-    # reader must do the same. It repeats a restore's changes only if ``drops_nospace``
-    # is set (``reader.py``), which older restores did not do.
+    # The store starts above its parent, so the restore has jumped, and a reader must do
+    # the same. But a reader repeats a restore's changes only if ``drops_nospace`` is
+    # set. An older release's restore did not set it, so its timeline gets no stand-in
+    # base.
     if parent and parent.drops_nospace:
         parent = replace(parent, bumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

@@ -1,7 +1,8 @@
 """Reads and writes the archive's objects, with their checksums and encryption.
 
-A *timeline* is one store's history, and a *span* is a part of it without gaps. A span
-has *base backups*, full copies of the store, and numbered *segments* with log entries::
+A *timeline* is one store's history, and a *span* is a section of it without gaps. A
+span has *base backups*, full copies of the store, and numbered *segments* with log
+entries::
 
     TIMELINE/SPAN/log/NUMBER         a segment; number 0 has no entries
     TIMELINE/SPAN/merged/LAST-FIRST  the segments with these numbers, as one object
@@ -50,8 +51,10 @@ DIGEST_BYTES = 32
 GZIP = 31
 """zlib's ``wbits`` for the gzip container."""
 SAMPLE_BYTES = 16 << 10
-"""The size of a sample for ``_compress``, and the limit for a small object."""
+"""The size of a sample for ``_compress``."""
 COMPRESSIBLE_RATIO = 0.8
+SMALL_OBJECT_BYTES = 16 << 10
+"""An object below this size is cheap enough to read again as a test of the bucket."""
 
 Header = TypeVar("Header")
 
@@ -77,7 +80,7 @@ class Archive:
         self.url = bucket.url
         self.has_key = keys is not None
         self.downloads: Downloads | None = None
-        """An optional cache of the objects that have a body."""
+        """A cache of the objects that have a body. A restore from the cloud sets it."""
         self._keys = keys
         self._readable_name = ""
         """A small object that was read earlier, to tell an outage from one bad object."""
@@ -150,7 +153,7 @@ class Archive:
             if isinstance(exc, TransientError) or not self._can_read_other_than(name):
                 raise
             data = self._get_again(name)
-        if data and len(data) < SAMPLE_BYTES:
+        if data and len(data) < SMALL_OBJECT_BYTES:
             self._readable_name = name
         return data
 
@@ -168,6 +171,7 @@ class Archive:
         try:
             return self.bucket.get(name)
         except StorageError as exc:
+            # If another thread has just read this object, it is not the cause.
             has_other_thread_read_it = self._readable_name == name
             if isinstance(exc, TransientError) or has_other_thread_read_it:
                 raise

@@ -1,6 +1,6 @@
 """Loads one base backup, and replays the log entries after it, in bounded memory.
 
-A *span* is a stretch of a store's archived history without gaps. It has *base backups*,
+A *span* is a section of a store's archived history without gaps. It has *base backups*,
 each stored in *parts*, and numbered *segments* with entries. ``history.py`` chooses the
 span and the base. The ``Replayer`` is the temporary store that receives the data.
 
@@ -44,7 +44,9 @@ class SpanReader:
         self.moment = Moment(base.position, base.time_us)
         """The last state that ``replay`` has reached."""
         self.is_at_end = False
-        """True if ``replay`` has run out of entries before ``stop`` ended it."""
+        """True if ``replay`` has run out of entries before ``stop`` ended it. A restore
+        to a time then warns that later changes may not have been archived.
+        """
         self.uncertain_between: tuple[int, int] | None = None
         """The earliest and latest time at which the next entry can have been committed.
 
@@ -103,8 +105,8 @@ class SpanReader:
         reader.load(replayer, scratch, lambda size: None)
         reader.replay(replayer, stop=lambda position, _: position.index == parent.index)
         # That restore also dropped NOSPACE alarms, and may have raised the revision.
-        # This span's entries were applied to the result. Older restores did not set the
-        # flag.
+        # This span's entries were applied to the result. An older release's restore did
+        # not record ``drops_nospace``, and its parent is used as it is.
         if parent.drops_nospace:
             replayer.repeat_restore(parent.bumped_to or parent.revision)
 

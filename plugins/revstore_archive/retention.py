@@ -3,7 +3,8 @@
 A restore replays *segments* of log entries on a *base backup*. To restore every moment
 since the *cutoff*, the start of the retention period, it needs the last base before the
 cutoff, and everything after that base. The rest can go. A *timeline* is one store's
-history, and a *span* is a part of it without gaps. Every function can raise StorageError.
+history, and a *span* is a section of it without gaps. Every function can raise
+StorageError.
 
 Invariants:
 
@@ -50,12 +51,17 @@ class Retention:
         self._retry_at = -inf
 
     def apply(self, span: str, newest: BaseHeader) -> None:
-        """Delete what has expired. The base ``newest`` must have passed its check."""
+        """Delete what has expired.
+
+        The caller must just have checked the base ``newest`` and the segments after it.
+        Otherwise, the older bases might be the only ones that can be restored.
+        """
         options, stopwatch = self._options, self._stopwatch
         kept_us = int(options.retention_s * 1e6)
         if not kept_us:
             return  # Everything is kept.
-        # The cutoff by each of the two clocks (invariant 2).
+        # The cutoff by each of the two clocks (invariant 2). The stopwatch may have
+        # overestimated a downtime by ``margin_us``, so keep that much more.
         elapsed_cutoff_us = stopwatch.elapsed_us() - stopwatch.margin_us - kept_us
         cutoff_us = now_us() - kept_us
         has_new_base = newest is not self._applied_to
@@ -154,7 +160,7 @@ def _delete_span(archive: Archive, span: str) -> None:
 
 
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
-    """Delete the segments below a number, and their marks (see ``objects.py``)."""
+    """Delete the segments below a number, and the marks (substitute heads) for them."""
     marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
     archive.bucket.delete(f"{span}/marks", marks)
     paths = sorted(p.path for p in list_segment_files(archive, span) if p.last < before)

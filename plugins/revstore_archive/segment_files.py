@@ -1,6 +1,6 @@
 """Names, lists and reads the objects that hold a span's segments.
 
-A *segment* is a numbered batch of log entries, and a *span* is a folder of consecutive
+A *segment* is a numbered run of log entries, and a *span* is a folder of consecutive
 segments. A *segment file* is the object that they are stored in: a *single* one as it
 was uploaded, or a *merged* one with a whole range of numbers (``merging.py``).
 

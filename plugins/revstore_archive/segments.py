@@ -32,7 +32,7 @@ from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
 from revstore_archive.clock_steps import order_times
 from revstore_archive.deployments import deployment_to_record
-from revstore_archive.headers import Head, SegmentBody, SegmentHeader, requests
+from revstore_archive.headers import Head, SegmentBody, SegmentHeader, payloads
 from revstore_archive.new_span import SpanStarter
 from revstore_archive.options import Options
 from revstore_archive.segment_files import single
@@ -95,7 +95,7 @@ class SegmentUploader:
         self.writer_state: WriterState | None = None
         """Set while this member is the writer."""
         self._has_conflict = False
-        """See ``Writer.CONFLICT``. The next takeover clears it."""
+        """True if the span does not end with our tail. A takeover finds out why."""
         self.unchecked_since_us = now_us()
         """Stands in for ``WriterState.unchecked_since_us`` while there is no writer, so
         that the lag metric also grows for a leader whose takeover keeps failing.
@@ -123,6 +123,8 @@ class SegmentUploader:
         feed = self._feed
         if native.monotonic() - self._started_at > STARTUP_BACKUP_S:
             self._starter.close_startup_backup()
+        # The majority got other data from the same entries. Record that now: if the
+        # operator keeps our data, this span would not restore to it, and must end.
         if feed.is_outvoted():
             self.uploads.set_outvoted()
         # Damaged data must not reach the archive, which may be the only good copy.
@@ -193,8 +195,9 @@ class SegmentUploader:
         tail, first_base = found
         self._starter.close_startup_backup()
         if first_base is None:
-            # We have found our span, so the archive is mounted. The backlog need not
-            # keep uploaded entries for its return any longer.
+            # If the archive seemed to be unmounted, the backlog has kept uploaded
+            # entries for its return. We have found our span, so they are no longer
+            # needed.
             self._backlog.keep_after = None
         state = self.writer_state
         # A conflict can turn out to be our own upload, whose response was lost. The
@@ -241,7 +244,11 @@ class SegmentUploader:
         return has_uploaded
 
     def _is_stale(self, header: SegmentHeader) -> bool:
-        """Return whether a restore would be misled by the last segment's header."""
+        """Return whether a restore would be misled by the last segment's header.
+
+        If so, a segment is uploaded even without requests, for the sake of a new
+        header.
+        """
         # --restore-if-empty must not restore one member of a cluster on its own, so the
         # archive must show a second member even if the store is idle.
         if self._feed.has_peers() != header.is_from_cluster:
@@ -303,7 +310,7 @@ class SegmentUploader:
             return True
         if not changes.entries:
             return False
-        data = requests(changes.entries)
+        data = payloads(changes.entries)
         header, body = self._encode(tail.header, changes, data)
         new_tail = Tail(tail.span, tail.number + 1, header)
         if self._write(new_tail, body):
@@ -321,7 +328,7 @@ class SegmentUploader:
         elapsed_us = self._stopwatch.elapsed_us()
         terms = [entry.term for entry in changes.entries]
         first_index = changes.entries[0].index
-        times_us, steps = order_times(
+        times_us, clock_steps = order_times(
             previous, first_index, changes.times_us, elapsed_us
         )
         late = _late_changes(changes.late, data)
@@ -335,7 +342,7 @@ class SegmentUploader:
             last_request=self._backlog.last_request(changes.end.index),
             origin=previous.origin,
             elapsed_us=elapsed_us,
-            clock_steps=steps,
+            clock_steps=clock_steps,
             has_peers=self._feed.has_peers(),
             has_etcd_rules=self._feed.has_etcd_rules(),
             deployment=deployment_to_record(self._feed, previous),

@@ -1,6 +1,6 @@
 """Chooses the span that a restore reads, or explains why there is none.
 
-A *timeline* is one store's history in the archive. A *span* is a part of it without
+A *timeline* is one store's history in the archive. A *span* is a section of it without
 gaps: *base backups*, and the log entries after them. The *target* is the revision or
 time that the user has asked for, or else the newest state. ``Span.moments()`` has the
 position and time of each base and of the span's end, so its first and last items bound
@@ -53,7 +53,7 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
         ConfigError: there are none, or several timelines match.
         StorageError: the bucket cannot be read.
     """
-    # The file bucket's URL is not percent-encoded.
+    # A directory's URL is not percent-encoded, so the rest of it is the path.
     path = Path(archive.url.removeprefix("file://"))
     is_local = archive.url.startswith("file://") and os.path.exists(path)
     if is_local and not path.is_dir():
@@ -186,8 +186,8 @@ def _check_one_store(spans: list[Span], target: Target) -> None:
 def reaches(span: Span, target: Target) -> bool:
     """Return whether a span's store got as far as the target.
 
-    Unlike ``has_target``, it is also True if the retention has deleted that part of the
-    history: a span that now has revisions 80 to 100 reaches 70.
+    Unlike ``has_target``, it is also True if the retention has deleted the target
+    since: a span that now has revisions 80 to 100 reaches 70.
     """
     if target.revision is not None:
         return any(m.position.revision >= target.revision for m in span.moments())
@@ -291,8 +291,8 @@ def choices(problem: str, spans: list[Span], timelines: set[str]) -> ConfigError
         moments = _moments_of(restorable, name)
         contents = f"{moments[0]} to {moments[-1]}" if moments else "no base backup"
         owner = deployments_of(spans)[name]
-        writer = f", from deployment {owner.token!r}" if owner else ""
-        lines.append(f"  --timeline {name} has {contents}{writer}")
+        source = f", from deployment {owner.token!r}" if owner else ""
+        lines.append(f"  --timeline {name} has {contents}{source}")
     return ConfigError("\n".join(lines))
 
 

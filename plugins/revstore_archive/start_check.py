@@ -85,13 +85,13 @@ class StartCheck:
         self._has_bucket_failed = False
 
     @property
-    def is_behind(self) -> bool:
-        """True once the check has stopped the member."""
+    def has_stopped_member(self) -> bool:
+        """True once the member has proved to be behind, even after catching up."""
         return self._state is State.STOPPED
 
     def may_serve(self) -> bool:
         """Return whether clients need not wait for the check any longer."""
-        if self.is_behind:
+        if self.has_stopped_member:
             return False
         # An outage of the bucket must not become an outage of the store.
         return self._has_passed() or self._has_bucket_failed
@@ -209,7 +209,9 @@ class StartCheck:
         # A replacement runs at one of this store's peer URLs; a drill runs elsewhere.
         shared_urls = set(deployment.peer_urls) & set(self._feed.deployment.peer_urls)
         is_automatic = parent.is_automatic
-        if is_automatic is None:  # An older header; see ``Parent.is_automatic``.
+        if (
+            is_automatic is None
+        ):  # An older header lacks it, so a jump is the only sign.
             is_automatic = bool(parent.bumped_to)
         # Someone who tests a restore by hand has the default URL too, on any machine.
         if not is_automatic:
@@ -246,6 +248,8 @@ class StartCheck:
 
     def _explain(self, ahead: Tail) -> str:
         """Return the error message with which the member stops."""
+        # We certainly lack the revisions that are beyond both what we can have in
+        # common with the archive, and what that timeline has inherited.
         first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"
@@ -254,6 +258,7 @@ class StartCheck:
         if first > last:
             missing = f"they end at revision {last}"
         accept = "start once with --force-new-cluster"
+        # With an external log, such as PostgreSQL, that flag is no choice of data.
         if not self._feed.has_local_log:
             accept = "move that timeline's folder out of the archive"
         return (

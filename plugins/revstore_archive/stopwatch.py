@@ -21,10 +21,11 @@ class Stopwatch:
 
     def __init__(self, retention_s: float) -> None:
         self.margin_us = int(retention_s * DOWNTIME_TO_RETENTION_RATIO * 1e6)
-        """The most that one stop of the store adds to the age.
+        """The most that one downtime, between two processes' uploads, adds to the age.
 
-        Only the wall clock can measure a stop, and it may be wrong. The retention keeps
-        this much extra, so one overestimated stop expires nothing early.
+        No monotonic clock spans that time, so the wall clock measures it, and may be
+        wrong. The retention keeps this much extra, so one overestimate expires nothing
+        early.
         """
         self._offset_us = -_monotonic_us()
         self._is_set = False
@@ -36,7 +37,9 @@ class Stopwatch:
     def follow(self, header: SegmentHeader) -> None:
         """Continue from the age in the timeline's last upload.
 
-        After the first call, the reading only moves forward.
+        The first call replaces the reading with that age, plus the downtime since that
+        upload, up to ``margin_us``. Later calls only move the reading forward, if
+        another leader has counted more.
         """
         elapsed_us = header.elapsed_us
         if not self._is_set:

@@ -1,6 +1,6 @@
 """Finds or starts the span that a new leader writes to.
 
-A *timeline* is one store's history in the archive, a *span* is a part of it without
+A *timeline* is one store's history in the archive, a *span* is a section of it without
 gaps, and a *tail* is its last uploaded segment. The leader compares its own log with
 the tail of each timeline that has one of its store's IDs (``log_matching.py``). It
 takes the first row that matches the result for any timeline:
@@ -18,7 +18,7 @@ Invariants:
 
 1. A member writes to a timeline only if the tail is known to be part of its own history.
    Otherwise, a copy of a store could mix its entries with the original's.
-2. A span is closed before the next one starts, so a copy of the store cannot extend it.
+2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
 3. A member without a key adds nothing to an encrypted archive (``encryption_check.py``).
 4. A member writes only to its own deployment's timelines (``deployments.py``).
 5. A member that starts with older data than its timeline has writes nothing
@@ -79,7 +79,7 @@ class _Predecessor(NamedTuple):
 def choose_timeline(relations: Sequence[Relation]) -> int | None:
     """Apply the module's table to the relations of the timelines, newest first.
 
-    Returns the position of the timeline to write to, or None to start a new one.
+    Returns the list index of the timeline to write to, or None to start a new one.
     """
     for wanted in ({Relation.CONTIGUOUS}, {Relation.GAP, Relation.DAMAGED}):
         for position, relation in enumerate(relations):
@@ -138,7 +138,7 @@ class Takeover:
 
         Returns None if something has changed meanwhile, so the caller should try again.
         """
-        if not self.start_check.run():  # Invariant 5.
+        if not self.start_check.run():  # Our data may be stale (invariant 5).
             return None
         matcher = self._matcher
         tails: list[Tail] = []
@@ -198,8 +198,9 @@ class Takeover:
         """Start the next span of this store's own timeline."""
         header = tail.header
         self._stopwatch.follow(header)
-        # Invariant 2. A DAMAGED span stays open, because the closing segment might get
-        # the number of a lost one, which would hide the loss.
+        # Seal the old span with an empty segment (invariant 2). A DAMAGED one stays
+        # open, because the seal might get the number of a lost segment, and hide the
+        # loss.
         needs_seal = relation is Relation.GAP and not header.is_sealed
         if needs_seal and not self._starter.seal(tail):
             return None
@@ -217,6 +218,7 @@ class Takeover:
         past = predecessor.tail if predecessor else None
         last_written_span = self._uploads.span
         origin = self._new_origin(predecessor)
+        # ``is_empty`` raises if the listing is empty only because it does not work.
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
         store_ids = self._feed.store_ids()
         if past is None and any(tail.header.store_ids & store_ids for tail in tails):
@@ -227,6 +229,8 @@ class Takeover:
         if alternatives:
             newest = alternatives[0]
             check_encryption(self._options, past or newest)
+            # If that timeline grows beyond this point, a restore knows that two stores
+            # ran at once, and asks which one is meant.
             origin = replace(origin, seen=(newest.span, newest.number))
         if parent is None:
             # Either the store began empty, which ``Parent()`` stands for, or its first
@@ -291,9 +295,8 @@ class Takeover:
     def _restored_from(self) -> Origin | None:
         """Return the origin that a restore from an archive has left for this store."""
         if (restore := self._feed.recoveries().last_restore) is None:
-            return (
-                self._uploads.restored_from
-            )  # An older release's restore left it here.
+            # An older release's restore left it in the record of uploads instead.
+            return self._uploads.restored_from
         # A restore from a backup file leaves an empty note.
         with suppress(msgspec.DecodeError):
             return msgspec.json.decode(restore.note, type=Origin)
@@ -304,8 +307,8 @@ class Takeover:
 
         A forced store at other peer URLs does not count, because it may be a copy.
         """
-        writer = old.header.deployment
-        if writer is None or not shares_peer_url(writer, self._feed.deployment):
+        owner = old.header.deployment
+        if owner is None or not shares_peer_url(owner, self._feed.deployment):
             return False
         return self.start_check.is_given_up(old)
 

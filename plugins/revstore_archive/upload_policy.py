@@ -4,7 +4,7 @@ A *segment* is a numbered object with committed entries, and a *span* is a serie
 segments without a gap. The *writer* is the leader that has found its span, in a
 *takeover*. The span's *head* is a small object with the number of a recent segment.
 
-A bucket bills each request, so the rules let an idle store upload nothing.
+A bucket bills each upload, so the rules let an idle store upload nothing.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def is_head_due(
     """Return whether to update the head, which trails by ``segments_behind``.
 
     Readers notice the loss of a segment only up to the head, so it catches up once the
-    uploads pause. While they continue, updating it each time would double the requests.
+    uploads pause. While they continue, updating it each time would double the cost.
 
     ==================================  ======================================
     a segment has just been uploaded    after ``SEGMENTS_PER_HEAD`` segments

@@ -11,7 +11,7 @@ the copy, which are its history as well.
 If an update is lost, the member fails to recognize a segment of its own, and at worst
 starts a new timeline. So the file is not synced, and errors are ignored. The exception
 is ``was_outvoted``: without it, the member would continue a span that restores to other
-data. A record with that flag is synced, and a failed write of it is repeated.
+data. While it is set, the file is synced, and a failed write is repeated.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _Record(msgspec.Struct, frozen=True):
     """Up to this entry, ``span`` is this member's history."""
     attempts: tuple[str, ...] = ()
     """Fingerprints of the segments that the member has tried to upload since. One may
-    be in the archive although its request failed, if only the response was lost.
+    be in the archive although its upload failed, if only the response was lost.
     """
     former: tuple[_FormerSpan, ...] = ()
     """The spans that it wrote to before ``span``, oldest first.

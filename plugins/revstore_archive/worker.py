@@ -40,8 +40,11 @@ class Worker:
         self.is_drained = False
         self.is_closed = False
         self.failures = 0
+        """The number of steps that have raised, for the metrics."""
         self.lasting_failures = 0
-        """The failures that a prompt retry is unlikely to cure."""
+        """Those that a prompt retry is unlikely to cure. If a base backup or its check
+        has one during a shutdown, ``Archiver.drain`` stops waiting for them.
+        """
 
     def start(self) -> None:
         # A request to the bucket cannot be interrupted, and must not delay the exit.
@@ -72,7 +75,7 @@ class Worker:
         self.wake()
 
     def _run(self) -> None:
-        use_long_pauses()
+        use_long_pauses()  # Leave more of the GIL to the thread that serves clients.
         delay_s = POLL_S
         while not self.is_closed:
             self._wake.clear()

@@ -50,9 +50,14 @@ class WriterState:
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
-    """The numbers and uncompressed sizes of new segments, for ``Maintenance``."""
+    """The numbers and uncompressed sizes of new segments. ``Maintenance`` takes them
+    out, to plan its merges.
+    """
     deposed_at: float = inf
-    """The monotonic time at which the member was first seen not to lead, or ``inf``."""
+    """The monotonic time at which the member was first seen not to lead, or ``inf``.
+
+    Its last upload is retried only for a while after that.
+    """
 
     # Written by ``BaseUploader``.
     base: BaseHeader | None = None
@@ -63,7 +68,7 @@ class WriterState:
     """The Unix time since which the span is not known to be restorable.
 
     It is None if the last check of the base and its segments (``chain.py``) has passed.
-    Otherwise, the lag metric counts from this time.
+    Otherwise, the lag metric counts from this time, and a shutdown waits for a check.
     """
     broken_base: BaseHeader | None = None
     """A base for which that check has failed. ``BaseUploader`` then takes a new one."""

@@ -89,7 +89,7 @@ def test_amazon_gets_checksums_at_once(setting, minio_port, monkeypatch):
     bucket = bucket_at(s3_url(minio_port, f"bucket/checksums{len(setting)}") + setting)
     assert [bucket.put("a", b"data") for _ in range(2)] == [True, False]
     assert bucket.put("a", b"", replace=True)
-    assert any("checksum_algorithm" in each.config for each in bucket._stores.values())
+    assert any("checksum_algorithm" in each.config for each in bucket._clients.values())
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def test_time_after_the_end(url, tmp_path, capsys):
 def test_restart_keeps_a_full_backlog(has_times, url, tmp_path, outage, monkeypatch):
     """Also the backlog of a release that saved no times."""
     monkeypatch.setattr(backlog, "BYTES_MAX", 3_000_000)
-    monkeypatch.setattr(backlog, "PAGE_BYTES", 50_000)
+    monkeypatch.setattr(backlog, "LOG_BATCH_BYTES", 50_000)
     write(tmp_path / "data", None, bytes(1_000_000))
     write(tmp_path / "data", url, "before")
     outage.set()

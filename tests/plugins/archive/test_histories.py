@@ -276,7 +276,7 @@ def run_seed(seed, directory, monkeypatch):
         (merging, "MERGED_BYTES", (8 << 20, 3000)[seed % 3 == 0]),
         (catalog, "SEGMENTS_PER_HEAD", 3),
         (backlog, "BYTES_MAX", (64 << 20, 15_000)[seed % 7 < 3]),
-        (backlog, "PAGE_BYTES", 1000),
+        (backlog, "LOG_BATCH_BYTES", 1000),
         (segments, "SEGMENT_BYTES", 5000),
         (bases, "PART_BYTES", 1),
     ]:

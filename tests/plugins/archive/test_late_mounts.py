@@ -56,7 +56,7 @@ def test_upload_under_way_leaves_nothing_in_the_real_archive(name, mount, tmp_pa
 def test_store_finds_its_timeline_again(starts, mount, tmp_path, monkeypatch):
     """Its upload record is the proof, since its entries are gone."""
     monkeypatch.setattr(backlog, "BYTES_MAX", 1000)
-    monkeypatch.setattr(backlog, "PAGE_BYTES", 1)
+    monkeypatch.setattr(backlog, "LOG_BATCH_BYTES", 1)
     write(tmp_path / "a", mount.url, "first")
     mount.hide()
     for _ in range(starts):

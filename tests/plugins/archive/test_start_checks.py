@@ -196,7 +196,7 @@ def test_old_disk_from_before_a_change_of_timeline(tmp_path, url, monkeypatch):
         "revstore_member.backup.feed.MemberFeed.store_ids", lambda _: IDS
     )
     monkeypatch.setattr(backlog, "BYTES_MAX", 5000)
-    monkeypatch.setattr(backlog, "PAGE_BYTES", 1)
+    monkeypatch.setattr(backlog, "LOG_BATCH_BYTES", 1)
     write(tmp_path / "a", url, "common")
     shutil.copytree(tmp_path / "a", tmp_path / "old")
     (tmp_path / "a" / "member" / "archive.json").unlink()

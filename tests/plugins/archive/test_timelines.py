@@ -32,7 +32,7 @@ pytestmark = pytest.mark.slow
 def short_memory(monkeypatch):
     """Members forget their entries after about three writes of 1 kB."""
     monkeypatch.setattr(backlog, "BYTES_MAX", 5000)
-    monkeypatch.setattr(backlog, "PAGE_BYTES", 1)
+    monkeypatch.setattr(backlog, "LOG_BATCH_BYTES", 1)
 
 
 def run_ahead(store, name):
