@@ -147,7 +147,7 @@ class StartCheck:
         timeline's data, or 0. The member may go on only if its own was chosen later.
         """
         found = Findings(
-            other_has_more=True,
+            other_has_extra_writes=True,
             chosen_at=self._feed.recoveries().chosen_at,
             other_chosen_at=other_chosen_at,
         )

@@ -136,15 +136,15 @@ def log_end(log: LogReader) -> tuple[int, int]:
 class Findings(NamedTuple):
     """The facts about a member's own branch, and about the one that it has met."""
 
-    is_forced_out: bool = False
+    is_removed: bool = False
     """The survivor on the other branch has removed this member."""
-    kept_majority: bool = False
+    kept_quorum: bool = False
     """The removed members had a working quorum at that time."""
     can_rejoin: bool = False
     """After a removal, this member joins again by itself (``--auto-membership``)."""
-    has_more: bool = False
+    has_extra_writes: bool = False
     """This member may have extra writes, which the other branch lacks."""
-    other_has_more: bool = False
+    other_has_extra_writes: bool = False
     """The other branch has extra writes, which this member lacks."""
     chosen_at: float = 0.0
     """The Unix time at which an operator last chose our branch, or 0 for never."""
@@ -167,12 +167,12 @@ class Verdict(StrEnum):
 
 def decide(found: Findings) -> Verdict:
     """Return the action for a member that meets another branch; see the table above."""
-    if found.is_forced_out:
-        if found.kept_majority:
+    if found.is_removed:
+        if found.kept_quorum:
             # The recovery was a mistake, or made during a partition. Clients have been
             # served here all along, and stopping would cause an outage.
             return Verdict.SERVE_SPLIT
-        if found.can_rejoin and not found.has_more:
+        if found.can_rejoin and not found.has_extra_writes:
             return Verdict.REJOIN
         # Only an operator may give up writes that may have been acknowledged.
         return Verdict.STOP
@@ -182,4 +182,4 @@ def decide(found: Findings) -> Verdict:
         # The operator has given up whatever the other branch had by then.
         return Verdict.SERVE
     # Serving would hide acknowledged writes, and reuse their revisions.
-    return Verdict.STOP if found.other_has_more else Verdict.SERVE
+    return Verdict.STOP if found.other_has_extra_writes else Verdict.SERVE

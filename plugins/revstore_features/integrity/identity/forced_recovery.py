@@ -197,11 +197,11 @@ class RecoveryCheck:
             if status.identity is not None and status.member_id in recovery.removed
         ]
         found = Findings(
-            is_forced_out=True,
-            kept_majority=had_majority(recovery, survivor.identity, [own, *removed]),
+            is_removed=True,
+            kept_quorum=had_majority(recovery, survivor.identity, [own, *removed]),
             can_rejoin=self._can_rejoin,
             # As in an election, the greater log may have entries that the other lacks.
-            has_more=log_end(self._replica.wal) > recovery.log_end,
+            has_extra_writes=log_end(self._replica.wal) > recovery.log_end,
         )
         verdict = decide(found)
         if verdict is Verdict.SERVE_SPLIT:
@@ -273,7 +273,7 @@ class RecoveryCheck:
             # The member stops. With --auto-membership, its next start joins as a new one.
             self._removal.complete()
             return
-        if found.has_more:
+        if found.has_extra_writes:
             text += (
                 ", which may have acknowledged writes that it lacks. To save them, run "
                 f"'revstore check {replica.settings.data_dir} --salvage NEW_DIR'"

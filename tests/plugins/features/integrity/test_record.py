@@ -13,15 +13,15 @@ from revstore_member.replica.peers.peer_status import PeerStatus
 from revstore_member.replica.startup import layout
 from tests.support.members.virtual_cluster import VirtualCluster
 
-OUT = {"is_forced_out": True}
-BEHIND = {"other_has_more": True}
+OUT = {"is_removed": True}
+BEHIND = {"other_has_extra_writes": True}
 
 
 @pytest.mark.parametrize(
     ("findings", "verdict"),
     [
         ({}, "SERVE"),
-        ({"has_more": True}, "SERVE"),
+        ({"has_extra_writes": True}, "SERVE"),
         (BEHIND, "STOP"),
         (BEHIND | {"chosen_at": 2}, "SERVE"),
         (BEHIND | {"chosen_at": 2, "other_chosen_at": 1}, "SERVE"),
@@ -30,8 +30,8 @@ BEHIND = {"other_has_more": True}
         (OUT, "STOP"),
         (OUT | {"chosen_at": 2}, "STOP"),
         (OUT | {"can_rejoin": True}, "REJOIN"),
-        (OUT | {"can_rejoin": True, "has_more": True}, "STOP"),
-        (OUT | {"can_rejoin": True, "kept_majority": True}, "SERVE_SPLIT"),
+        (OUT | {"can_rejoin": True, "has_extra_writes": True}, "STOP"),
+        (OUT | {"can_rejoin": True, "kept_quorum": True}, "SERVE_SPLIT"),
     ],
 )
 def test_decision(findings, verdict):

@@ -37,11 +37,14 @@ def test_meeting_another_branch():
     for flags, *times in product(switches(5), (0, 1), (0, 1)):
         found = Findings(*flags, *times)
         assert decide(found).name == first_match(
-            (found.is_forced_out and found.kept_majority, "SERVE_SPLIT"),
-            (found.is_forced_out and found.can_rejoin and not found.has_more, "REJOIN"),
-            (found.is_forced_out, "STOP"),
+            (found.is_removed and found.kept_quorum, "SERVE_SPLIT"),
+            (
+                found.is_removed and found.can_rejoin and not found.has_extra_writes,
+                "REJOIN",
+            ),
+            (found.is_removed, "STOP"),
             (found.chosen_at > found.other_chosen_at, "SERVE"),
-            (found.other_has_more, "STOP"),
+            (found.other_has_extra_writes, "STOP"),
             (True, "SERVE"),
         ), found
 
