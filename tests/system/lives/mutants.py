@@ -22,8 +22,13 @@ def forcing_stays_with_the_survivor():
 
 def empty_archive_is_believed():
     """A timeline that was started before a late mount counts as another store's."""
-    from revstore_archive import catalog, families
+    from revstore.common.platform import make_durable
+    from revstore_archive import buckets, catalog, families
 
+    def make_any_folder(self, name):
+        make_durable((self._root / name).parent)
+
+    patch(buckets.DirectoryBucket, "_make_folders", make_any_folder)
     patch(catalog, "has_vanished", lambda archive, tail: False)
     patch(families, "_has_missed", lambda later, earlier: False)
 

@@ -35,7 +35,7 @@ def test_life(membership, seed, tmp_path):
     ("mutant", "membership", "seed", "symptom"),
     [
         (mutants.forcing_stays_with_the_survivor, "static", 7, "behind its archive"),
-        (mutants.empty_archive_is_believed, "static", 6, "different stores"),
+        (mutants.empty_archive_is_believed, "static", 23, "different stores"),
         (mutants.number_outlasts_the_disk, "auto", 4, "require existing data"),
     ],
 )
