@@ -69,15 +69,16 @@ class Settings(NamedTuple):
     config: dict[str, str]
     """The settings of the bucket, such as its region and endpoint."""
     overrides: dict[str, str]
-    """Values that replace environment variables, under those variables' names. obstore
-    accepts such a name in a client's constructor, but not in ``from_url``.
+    """Settings that hide an environment variable, under that variable's name. They are
+    apart from ``config``, because obstore's ``from_url`` rejects such names.
     """
     client: dict[str, Any]
     """The options of the HTTP client."""
     credentials: Callable[[], dict[str, Any]] | None
-    """Provides the credentials, or is None if obstore should find them itself. It is
-    set for those in the URL, which obstore would otherwise mix with the environment's,
-    and for the kinds of Google credentials that it cannot read. It raises StorageError.
+    """Returns the credentials, or raises StorageError. If None, obstore finds them.
+
+    We provide them in two cases. obstore would mix credentials from the URL with the
+    environment's, and it cannot read some kinds of Google credentials.
     """
     has_checksums: bool
     """True if the server is known to accept an upload's checksum."""

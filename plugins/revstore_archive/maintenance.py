@@ -2,7 +2,7 @@
 
 The leader writes to a *span*: numbered *segments* of log entries, and *base backups* to
 replay them on. The *chain* is the newest base and the segments after it, which is all
-that a restore of the newest state needs. Each step does what is due, in this order:
+that a restore of the newest state needs. Each call of ``step`` does what is due:
 
 1. Delete the parts of base backups whose upload was abandoned.
 2. Check the chain (``chain.py``). If it is damaged, ask ``bases.py`` for a new base.
@@ -59,7 +59,7 @@ class Maintenance:
         self._check_at = -inf
         """The monotonic time at which the next check is due."""
         self._warned_at = -inf
-        self._merged_to = NO_HEAD
+        self._no_merge_at = NO_HEAD
         """The head at which the last merge failed or found no work, or ``NO_HEAD``.
 
         Only segments below the head are merged, so the next attempt waits until it
@@ -67,12 +67,12 @@ class Maintenance:
         """
         self._is_new_chain = False
         """True until the chain has been searched for interrupted merges."""
-        self._swept: tuple[WriterState, int] | None = None
+        self._parts_deleted_for: tuple[WriterState, int] | None = None
         """The writer's state and the count of failed base uploads, as they were when
         abandoned parts were last deleted.
         """
         self.damage_count = 0
-        """The number of chains that were found damaged, for the metric of gaps."""
+        """The number of chains that were found damaged; the metrics count them as gaps."""
         self.checked_us = 0
         """The Unix time of the last check that passed, for the metrics."""
 
@@ -90,7 +90,7 @@ class Maintenance:
             if is_check_due and not self._check(state, chain):
                 return False
         except BaseException:
-            # A check that cannot run has not passed, so the lag metric starts to grow.
+            # A check that cannot run has not passed, so the archive's lag starts to grow.
             state.unchecked_since_us = state.unchecked_since_us or now_us()
             raise
         if is_check_due:
@@ -100,9 +100,9 @@ class Maintenance:
     def _delete_abandoned_parts(self, state: WriterState) -> None:
         """Look for them once after each takeover, and after each failed upload."""
         bases = self._bases
-        if (occasion := (state, bases.abandoned)) == self._swept:
+        if (occasion := (state, bases.abandoned)) == self._parts_deleted_for:
             return
-        self._swept = occasion
+        self._parts_deleted_for = occasion
         archive, span = self._options.archive, state.span
         self._clean_up(
             lambda: delete_unfinished(archive, span, lambda: bases.uploading)
@@ -117,7 +117,7 @@ class Maintenance:
             self._writer_state = state
             self._is_new_chain = True
             self._check_at = -inf
-            self._merged_to = NO_HEAD
+            self._no_merge_at = NO_HEAD
         # The merger needs the sizes of the segments that were uploaded meanwhile.
         while state.sizes:
             number, size = state.sizes.popleft()
@@ -131,6 +131,7 @@ class Maintenance:
                 chain.check(state.tail.number)
                 break
             except (ConfigError, DamagedObjectError) as exc:
+                # A ConfigError means that no key decrypts an object, which is as bad.
                 # Another leader may have merged the segment, and deleted it. If there
                 # are merged files that we did not know, check again with those.
                 if not chain.reload():
@@ -150,7 +151,7 @@ class Maintenance:
         # Any change since the base may be lost, so the lag counts from there.
         since_us = state.unchecked_since_us or now_us()
         state.unchecked_since_us = min(since_us, chain.base.time_us)
-        # If another member writes here now, it may simply have expired our base.
+        # If another member writes here now, its retention may have deleted our base.
         if catalog.is_overtaken(chain.archive, chain.span, state.tail.number + 1):
             state.is_overtaken = True
         else:
@@ -163,10 +164,10 @@ class Maintenance:
 
     def _merge(self, state: WriterState, chain: Chain) -> bool:
         """Try one merge; return whether another may be due."""
-        if (head := state.head) == self._merged_to:
+        if (head := state.head) == self._no_merge_at:
             return False
         # Set first, so that a failed merge is retried only once the head has moved.
-        self._merged_to = head
+        self._no_merge_at = head
         try:
             if not self._merger.merge(head):
                 return False
@@ -174,7 +175,7 @@ class Maintenance:
             if not chain.reload():
                 self._on_damage(state, chain, exc)
             return False
-        self._merged_to = NO_HEAD  # There may be more to merge below the same head.
+        self._no_merge_at = NO_HEAD  # There may be more to merge below the same head.
         self._clean_up(self._merger.delete_replaced)
         return True
 

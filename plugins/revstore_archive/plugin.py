@@ -94,7 +94,7 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
 def has_history(values: Mapping[str, Any]) -> bool:
     """Return whether the member's archive has any store's data.
 
-    After False, the member starts as a new, empty store. So a URL that looks mistyped
+    If it has none, the member starts as a new, empty store. So a URL that looks mistyped
     or unmounted raises ConfigError instead.
     """
     from revstore_archive.catalog import is_empty
@@ -122,7 +122,7 @@ def has_history(values: Mapping[str, Any]) -> bool:
 def describe_own(values: Mapping[str, Any]) -> str:
     """Describe the newest data of this member's deployment in the archive, or return "".
 
-    An empty member refuses to start while there is any, since it has lost that data.
+    An empty member has lost such data. Unless it is told to restore, it refuses to start.
     """
     from revstore_archive.catalog import is_empty, read_timeline, timeline_names
     from revstore_archive.deployments import own_spans
@@ -134,7 +134,8 @@ def describe_own(values: Mapping[str, Any]) -> str:
     spans = [span for name in names for span in read_timeline(archive, name)]
     if not (own := own_spans(spans, values[DEPLOYMENT])):
         return ""
-    reached = "".join(f", up to {moment}" for moment in own[-1].moments()[-1:])
+    moments = own[-1].moments()
+    reached = f", up to {moments[-1]}" if moments else ""
     return f"timeline {own[-1].timeline} in {archive.url}{reached}"
 
 

@@ -1,7 +1,8 @@
 """Retries requests to a bucket after transient errors, with exponential back-off.
 
-A running member repeats its work anyway (``worker.py``). This is for what would
-otherwise have to start over: a restore, a command, or the upload of a large backup.
+Routine uploads do not need this, because ``worker.py`` repeats a failed step. It is for
+long operations that would otherwise start over: a restore, a command, or the upload of
+a large backup.
 """
 
 from __future__ import annotations

@@ -53,13 +53,14 @@ LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
 STARTUP_BACKUP_S = 30.0
-"""``SpanStarter`` opens a backup at startup. That keeps old data from being freed, so it
-is closed after this time.
+"""``SpanStarter`` opens a backup at startup, so that a new span can begin before this
+process's first write. An open backup keeps old data from being freed, so it is closed
+after this time.
 """
 DEPOSED_RETRY_S = 30.0
 """The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
-"""After this many fruitless takeovers in a row, each further one counts as a failure."""
+"""From this attempt on, a takeover that finds no span raises ConflictError."""
 
 
 class SegmentUploader:
@@ -97,8 +98,10 @@ class SegmentUploader:
         self._has_conflict = False
         """True if the span does not end with our tail. A takeover finds out why."""
         self.unchecked_since_us = now_us()
-        """Stands in for ``WriterState.unchecked_since_us`` while there is no writer, so
-        that the lag metric also grows for a leader whose takeover keeps failing.
+        """The Unix time since which the archive is not known to be restorable.
+
+        The metric ``revstore_archive_lag_seconds`` counts from it, so that it also grows
+        for a leader whose takeover keeps failing. A writer has its own, in its state.
         """
         self.last_upload_us = 0
         """The Unix time of the last upload, for the metrics."""
@@ -123,8 +126,10 @@ class SegmentUploader:
         feed = self._feed
         if native.monotonic() - self._started_at > STARTUP_BACKUP_S:
             self._starter.close_startup_backup()
-        # The majority got other data from the same entries. Record that now: if the
-        # operator keeps our data, this span would not restore to it, and must end.
+        # "Outvoted" means that our data differs from the majority's, although we have
+        # applied the same entries. A restore from this span would give theirs. If an
+        # operator keeps ours with --force-new-cluster, we need a new span. That happens
+        # after a restart, so record the fact on disk.
         if feed.is_outvoted():
             self.uploads.set_outvoted()
         # Damaged data must not reach the archive, which may be the only good copy.
@@ -194,10 +199,11 @@ class SegmentUploader:
         self._takeovers = 0
         tail, first_base = found
         self._starter.close_startup_backup()
-        if first_base is None:
-            # If the archive seemed to be unmounted, the backlog has kept uploaded
-            # entries for its return. We have found our span, so they are no longer
-            # needed.
+        continues_span = first_base is None
+        if continues_span:
+            # While the archive's volume is not mounted, uploads go to the empty mount
+            # point. The backlog then keeps those entries, to upload them a second time.
+            # We are on the real span now, so it can stop keeping them.
             self._backlog.keep_after = None
         state = self.writer_state
         # A conflict can turn out to be our own upload, whose response was lost. The
@@ -205,7 +211,7 @@ class SegmentUploader:
         # upload of a base backup start again.
         if state is None or state.span != tail.span:
             head = NO_HEAD
-            if first_base is None:
+            if continues_span:
                 head = catalog.read_head(self._archive, tail.span, problems=[])
             self._stop_writing()
             state = WriterState(tail, head, unchecked_since_us=self.unchecked_since_us)
@@ -218,8 +224,10 @@ class SegmentUploader:
         """Record that a segment is archived, and part of this member's history."""
         state.tail = tail
         self.uploads.confirm(tail.span, tail.header)
+        # The timeline's age passes from leader to leader, because retention goes by it.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
+        # Only the warning about a diverged copy reads this, to say where it diverged.
         self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
@@ -272,7 +280,8 @@ class SegmentUploader:
                 state.head = number
         except TransientError:
             raise
-        except StorageError as exc:  # The bucket is immutable, or we may not delete.
+        except StorageError as exc:
+            # The bucket forbids overwriting, or wants the permission to delete for it.
             if self._marked is None:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
@@ -360,8 +369,8 @@ class SegmentUploader:
         self.last_upload_us = now_us()
         # A successor may have written this number long ago, and then merged and deleted
         # it. The head shows that. If the head cannot be read, assume the best, so that
-        # uploads go on. The next base backup makes the same check, and fails on an
-        # error.
+        # uploads go on. The next base backup repeats this check, and does not ignore
+        # errors.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
@@ -372,7 +381,7 @@ def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
 
     A *late* entry may have been committed before its recorded time. A restore to a time
     that stops just before it may therefore lack a change, and warns. An empty entry
-    changes nothing, so it matters only if a late change may be right behind it. With
+    changes nothing, so it matters only if a late request may follow it. With
     ``-`` for an empty entry, ``x`` for a request, and brackets around the late ones::
 
         [- x -] x    keeps offsets 0 and 1, but not 2

@@ -1,4 +1,4 @@
-"""A server's disk and network access for the repair of its closed member.
+"""Disk and network I/O for repairing a damaged member, while its replica is shut down.
 
 A damaged member repairs itself with a peer's data. ``damage.repair`` has that procedure,
 and does its I/O through the interface ``Host``, which this module implements.
@@ -111,8 +111,8 @@ class ServerHost:
     async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
         """Receive a peer's snapshot, and pass it to ``copy``. Raises: TransportError.
 
-        A peer sends data only to the URLs in its member list. So this listens there, and
-        connects under the member's own IDs, but takes no part in consensus.
+        A peer sends data only to the URLs in its member list. So we listen on this
+        member's peer URLs and connect with its IDs, but take no part in consensus.
         """
         peers = self._peers
         assert peers is not None

@@ -6,8 +6,8 @@ replicates. A directory from before that record has these files (*notes*) instea
     file                  content                                     becomes
     --------------------  ------------------------------------------  -----------------
     forcings.json         this member's own forced recoveries         ``forced``
-    outlived.json         former peers' recoveries, during which      ``splits``
-                          this cluster kept its quorum
+    outlived.json         the times at which a peer was forced into   ``splits``
+                          its own cluster while this one kept serving
     member/archive.json   ``is_forced``: the operator chose this      a recovery with
                           data over the archive's later writes        ``is_chosen``
 
@@ -31,7 +31,7 @@ from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.store import Store
 
 ARCHIVE_FILE = "member/archive.json"
-"""Its other fields are the archive's, and still in use, so only ``is_forced`` goes."""
+"""The archive still uses this file, so only its field ``is_forced`` is removed."""
 
 
 def convert_notes(
@@ -39,7 +39,7 @@ def convert_notes(
 ) -> None:
     """Convert and remove the notes, if there are any. Raises: StorageError.
 
-    ``unix_time`` is now. It becomes the time of ``is_forced``, which has none.
+    ``is_forced`` was stored without a time, so its recovery is dated ``unix_time``.
     """
     noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
     splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
@@ -48,8 +48,8 @@ def convert_notes(
     if not (noted or splits or was_chosen):
         return
     # An operator may have undone a recovery by copying older files over the directory,
-    # which leaves the note behind. So a recovery counts only if the log has its
-    # removals.
+    # which leaves the note behind. So a recovery counts only if the log shows that its
+    # peers were removed.
     removed = logged_removals(wal, store)
     # The old format names no survivor, because a member noted only its own recoveries.
     recoveries = [
