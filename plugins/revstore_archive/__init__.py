@@ -73,8 +73,8 @@ chain
     The newest base and the segments after it. The writer checks regularly that they
     can still be read, and takes a new base if not.
 late entry
-    An entry that this process did not commit as the leader. Its recorded time is when
-    the member learned of it, so clients may have seen it earlier.
+    An entry that another leader or an earlier process committed. Its recorded time is
+    when this member learned of it, so clients may have seen it earlier.
 
 Where to start reading:
 

@@ -73,6 +73,8 @@ class Archiver(Listener):
         retention = Retention(options, stopwatch)
         self._maintenance = Maintenance(options, self._bases, retention, self._current)
         self._follower_check = FollowerCheck(options, feed, self._backlog)
+        # A step returns True if it has more to do at once. ``slowness`` multiplies the
+        # longest back-off, because a failed attempt of those two steps costs more.
         self.workers = {
             "segments": Worker("archive", self._step_segments),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),

@@ -79,10 +79,10 @@ class Backlog:
         """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """The last revision that this member and the archive can have in common.
+        """An upper bound: archived revisions above it cannot have come from this store.
 
-        It is only kept here, for the messages about an archive that has diverged. They
-        report the archive's later revisions as writes that this store lacks.
+        This class never reads it. The messages about an archive that has diverged report
+        those revisions as writes that this store lacks.
 
         ``SegmentUploader`` sets it to the end of the last uploaded segment.
         ``Archiver`` advances it over the entries that another leader or an earlier
@@ -252,7 +252,8 @@ class Backlog:
         own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
         if own[-1].term != end.term:
             return False
-        # ``payloads`` blanks logins. Older releases uploaded them, so blank those too.
+        # ``payloads`` empties Authenticate requests, because they hold tokens. Older
+        # segments may still have them, so empty those too.
         ours, theirs = payloads(own), without_logins(body.requests)
         # Both lists end at ``end``, but we may have dropped the segment's first
         # entries. So align them at the end, and compare as far back as both go.
@@ -270,7 +271,8 @@ class Backlog:
         ours = self.last_request(header.end.index)
         if ours is not None:
             return ours != theirs
-        # We know of no request. That proves nothing if theirs precedes the backlog.
+        # We found no request. If theirs lies within our backlog, we should have found it,
+        # so the histories differ. If it is older, we cannot tell.
         their_index, _ = theirs
         return their_index > self.start_index
 

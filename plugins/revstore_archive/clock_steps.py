@@ -84,13 +84,16 @@ def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     now = now_us()
 
     def ran_ahead(each: _Pass) -> bool:
-        """Return whether a pass reached the future, and the wanted time is past."""
+        """Return whether a pass ended in the future, so that its clock was wrong.
+
+        That matters only for a wanted time in the past.
+        """
         return each.end is not None and time_us <= now < each.end.from_us
 
-    # Prefer the first pass, which has no write from after the time. But suppose that the
-    # clock jumped to next year on Monday, and was corrected an hour later. The first
-    # pass then covers Tuesday too, although it has none of the writes since the
-    # correction. So skip such a pass.
+    # Prefer the first pass: restoring the second would also include the writes that the
+    # first made after the wanted time. But suppose that the clock jumped to next year
+    # on Monday, and was corrected an hour later. The first pass then covers Tuesday
+    # too, although it has none of the writes since the correction. So skip such a pass.
     chosen = next((each for each in passes if not ran_ahead(each)), passes[-1])
     step = passes[0].end
     assert step is not None
@@ -125,8 +128,8 @@ def _between(
         if bases or end is None:
             narrowed.append(span._replace(bases=bases, time_indexes=indexes))
     base_times_us = [base.time_us for span in narrowed for base in span.bases]
-    # The clock may have been set back before it reached the time. ``from_us`` is only
-    # an estimate, so a base with a later time overrides it.
+    # Reject a pass that ended before the wanted time. It ended at ``from_us``, which is
+    # only an estimate, or at its newest base if that is later.
     if end and time_us > max([end.from_us - 1, *base_times_us]):
         return []
     has_earlier_base = any(each <= time_us for each in base_times_us)

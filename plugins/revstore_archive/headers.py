@@ -79,7 +79,9 @@ class Origin(msgspec.Struct, frozen=True):
     above ``revision`` if, say, the store took writes before the timeline started.
     """
     succeeds: str = ""
-    """The family that this one replaces, after ``--force-new-cluster``."""
+    """The family that this store left, when ``--force-new-cluster`` chose its data over
+    that family's later writes.
+    """
 
 
 class ClockStep(msgspec.Struct, frozen=True):

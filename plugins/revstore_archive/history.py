@@ -14,6 +14,7 @@ three steps:
 from __future__ import annotations
 
 from collections.abc import Iterator
+from enum import Enum, auto
 from pathlib import Path
 
 import msgspec
@@ -43,6 +44,16 @@ from revstore_archive.times import format_time
 
 PLANS_MAX = 5
 """The number of attempts, if the base of each expires while it is being read."""
+
+
+class _Outcome(Enum):
+    """The result of an attempt to restore from one base."""
+
+    REACHED = auto()
+    BASE_UNUSABLE = auto()
+    """The base cannot be loaded. An older one may still lead to the target."""
+    LOG_BROKEN = auto()
+    """The base is intact, but the segments after it do not lead to the target."""
 
 
 class _ExpiredError(Exception):
@@ -119,7 +130,7 @@ class ArchivedHistory(History):
             "restored; raise --archive-retention, or stop the store"
         )
 
-    def _starts(self) -> Iterator[tuple[Span, BaseHeader]]:
+    def _candidate_bases(self) -> Iterator[tuple[Span, BaseHeader]]:
         """Yield the bases that lead to the target, best first, each with its span."""
         yield from ((self._span, base) for base in self._bases)
         # If the store was idle during a gap, the next span begins with a base at the same
@@ -136,40 +147,52 @@ class ArchivedHistory(History):
         problems = list(self._span.problems)
         key_errors: list[ConfigError] = []
         has_broken_log = False
-        for span, base in self._starts():
+        for span, base in self._candidate_bases():
             # Once a replay has failed, an older base would need the same segments, and
             # more. Only a base at the target itself can do without them.
             if has_broken_log and base.position.revision != self._target.revision:
                 continue
             reader = SpanReader(self._archive, span, base)
-            is_loaded = False
-            try:
-                reader.load(replayer, scratch, progress)
-                is_loaded = True
-                reader.replay(replayer, self._should_stop, progress)
-                is_replayed = True
-            except (ConfigError, DamagedObjectError) as exc:
+            outcome, error = self._try_base(reader, replayer, scratch, progress)
+            if error is not None:
                 if has_expired(self._archive, span.name, base):
-                    raise _ExpiredError from exc
-                problems.append(str(exc))
-                if isinstance(exc, ConfigError):  # The encryption key is missing.
-                    key_errors.append(exc)
-                if not is_loaded:
-                    continue  # Only this base is unusable, so try another.
-                # A replay to a time reads on until it sees a later entry. If it has got
-                # to exactly that time, it does not need the segment that it failed on.
-                # That is what makes the time that ``_advice`` suggests work.
-                is_replayed = self._target.time_us == reader.moment.time_us
-            if is_replayed and self._is_reached(reader):
+                    raise _ExpiredError from error
+                problems.append(str(error))
+            if isinstance(error, ConfigError):  # The encryption key is missing.
+                key_errors.append(error)
+            if outcome is _Outcome.REACHED:
                 problems += reader.problems
                 return self._finish(span, base, reader, [*dict.fromkeys(problems)])
-            has_broken_log = True
+            if outcome is _Outcome.LOG_BROKEN:
+                has_broken_log = True
         # A missing key is easy to put right, so it must not be reported as damage.
         if key_errors:
             raise key_errors[0]
         if not self._span.has_base:
             problems.append(f"{self._archive.url}/{lacks_base(self._span)}")
         raise self._error(problems)
+
+    def _try_base(
+        self, reader: SpanReader, replayer: Replayer, scratch: Path, progress: Progress
+    ) -> tuple[_Outcome, ConfigError | DamagedObjectError | None]:
+        """Load one base and replay from it. Return the outcome, and any error on the way."""
+        try:
+            reader.load(replayer, scratch, progress)
+        except (ConfigError, DamagedObjectError) as exc:
+            return _Outcome.BASE_UNUSABLE, exc
+        error = None
+        try:
+            reader.replay(replayer, self._should_stop, progress)
+        except (ConfigError, DamagedObjectError) as exc:
+            # ``_advice`` tells users to restore to the time of the last intact entry.
+            # That restore looks one entry ahead to see whether it must stop, and so meets
+            # the damage again. It counts as a success, and the error becomes a warning.
+            # Any lost entry with the very same time is left out.
+            if self._target.time_us != reader.moment.time_us:
+                return _Outcome.LOG_BROKEN, exc
+            error = exc
+        is_reached = self._is_reached(reader)
+        return _Outcome.REACHED if is_reached else _Outcome.LOG_BROKEN, error
 
     def _finish(
         self, span: Span, base: BaseHeader, reader: SpanReader, problems: list[str]
@@ -182,7 +205,8 @@ class ArchivedHistory(History):
             position.index,
             position.revision,
             was_newest=revision is None and time_us is None,
-            drops_nospace=True,  # A restore always drops these alarms.
+            # A restore clears the NOSPACE alarms. Older headers lack this field.
+            drops_nospace=True,
             is_automatic=self._is_automatic,
         )
         # The new store keeps this note in its data. If it archives too, the note becomes
@@ -191,7 +215,11 @@ class ArchivedHistory(History):
             restored = Origin(origin.family, parent.revision, parent=parent)
             self.note = msgspec.json.encode(restored).decode()
         warnings = [f"{problem}; the restore did not need it" for problem in problems]
-        warnings += [span.warning, self._later_writes(), self._given_up()]
+        warnings += [
+            span.warning,
+            self._later_writes(),
+            self._forced_recovery_warning(),
+        ]
         warnings.append(other_deployments(self._spans, span.timeline))
         # Leases, users and compactions change without a new revision, so a base may have
         # later ones than its revision had. A base at index 0 precedes all entries.
@@ -216,7 +244,7 @@ class ArchivedHistory(History):
         return self._describe(reader)
 
     def _later_writes(self) -> str:
-        """Return a warning if the timeline began with a restore that missed writes."""
+        """Warn if the parent timeline has writes after this store's starting point."""
         origin = origins(self._spans).get(self._span.timeline, Origin())
         if origin.parent is None:
             return ""
@@ -224,10 +252,11 @@ class ArchivedHistory(History):
         ends = [s.last for s in self._spans if s.timeline == parent_timeline and s.last]
         return later_writes(origin, ends[-1]) if ends else ""
 
-    def _given_up(self) -> str:
+    def _forced_recovery_warning(self) -> str:
         """Return a warning if ``--force-new-cluster`` gave up another timeline's writes."""
         by_timeline = origins(self._spans)
-        # The family in whose place this timeline's store was forced, if any.
+        # A store that was started with --force-new-cluster, although its archive had
+        # later writes, begins a new family. ``succeeds`` names the family that it left.
         replaced = by_timeline.get(self._span.timeline, Origin()).succeeds
         if not replaced:
             return ""
@@ -258,8 +287,9 @@ class ArchivedHistory(History):
         position = reader.moment.position
         if self._target.revision is not None:
             return position.revision == self._target.revision
-        # The target is at or after the best base. If that one is damaged, and the
-        # segments end before it, a replay from an older base falls short without an error.
+        # Say that the best base is at index 900 but damaged, and the segments end at 800.
+        # A replay from an older base then ends at 800 without an error, although the
+        # target is at 900 or later.
         return position.index >= self._bases[0].position.index
 
     def _describe(self, reader: SpanReader) -> str:
