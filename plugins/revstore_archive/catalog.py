@@ -1,4 +1,4 @@
-"""Finds what an archive contains, from listings and headers. No key is needed.
+"""Finds what an archive contains, from listings and the unencrypted headers.
 
 A *timeline* is one store's history. A *span* is a section of it without gaps, and is
 named ``TIMELINE/NUMBER``. It has *base backups*, full copies of the store, and numbered
@@ -78,7 +78,7 @@ class Span(NamedTuple):
     name: str
     """``TIMELINE/NUMBER``."""
     bases: list[BaseHeader]
-    """The readable ones, oldest first, or else possibly a stand-in base."""
+    """The readable bases, oldest first. If there are none, see ``_parent_as_base``."""
     last_number: int
     """The number of the last segment, or -1."""
     last: SegmentHeader | None
@@ -170,7 +170,8 @@ def timeline_names(archive: Archive, folder: str = "") -> list[str]:
 def is_empty(archive: Archive) -> bool:
     """Return whether the archive certainly has no timeline. It may write a probe object.
 
-    A wrong "yes" would let an empty member start as a new store.
+    A wrong "yes" would let an empty member start as a new store, instead of restoring.
+    So an empty listing counts only if listings provably work (``verified_folders``).
     """
     return not timeline_names(archive) and not any(
         map(_TIMELINE.fullmatch, archive.bucket.verified_folders())
@@ -178,7 +179,7 @@ def is_empty(archive: Archive) -> bool:
 
 
 def next_span(archive: Archive, tail: Tail) -> str | None:
-    """Return the name for the span after ``tail``, or None if one has been started."""
+    """Return the name for the span after ``tail``, or None if it exists already."""
     last = span_names(archive, tail.timeline)[-1]
     # A later folder without an intact segment is no span, but its number is used up.
     if last != tail.span and read_tail(archive, last) is not None:
@@ -230,7 +231,8 @@ def has_expired(archive: Archive, span: str, base: BaseHeader) -> bool:
 
     If so, a missing part or segment is no sign of damage.
     """
-    # A stand-in needs the span's first segments, which can expire once it has a base.
+    # A restore from a stand-in needs the span's first segments. Those can expire as
+    # soon as the span has a real base.
     if base.is_stand_in:
         return bool(read_bases(archive, span, []))
     return archive.bucket.get(f"{span}/bases/{base.id}") is None
@@ -269,9 +271,9 @@ def read_marks(archive: Archive, span: str) -> list[int]:
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
     """Return whether the head shows that someone else has written segment ``number``.
 
-    A writer's own head trails its uploads. So it passes the number of a segment that it
-    has just written, or is about to, and only a successor can have moved the head
-    there.
+    A deposed leader may still be uploading while its successor writes to the same span.
+    Pass the number of a segment that the caller has just written, or will write next.
+    The caller has not moved the head that far yet, so only a successor can have.
     """
     return read_head(archive, span, []) >= number
 
@@ -330,8 +332,8 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     except DamagedObjectError:
         return []
     parent = start.origin.parent
-    # The store may have taken writes between its restore and the timeline's start. The
-    # writer sets one of these two fields only if it has not.
+    # If the store took writes before its timeline started, the parent lacks them. The
+    # writer sets ``is_start`` or ``bumped_to`` only if there were no such writes.
     begins_with_parent = parent is not None and (parent.is_start or parent.bumped_to)
     if not begins_with_parent:
         return []
@@ -382,8 +384,8 @@ def _last_number(archive: Archive, span: str, problems: list[str]) -> int:
     head = max([read_head(archive, span, problems), *read_marks(archive, span)])
     after_head = list_segment_files(archive, span, head + 1)
     last = max([head, *(file.last for file in after_head)])
-    # Confirm the end with a GET. A proxy's error page can pass for an empty listing,
-    # but not for "not found".
+    # A proxy's error page can pass for an empty listing, which would hide the segments
+    # after the head. It cannot pass for a GET's "not found", so confirm the end by GET.
     for _ in range(SEGMENTS_PER_HEAD):
         if archive.bucket.get(f"{span}/{single(last + 1).path}") is None:
             break

@@ -30,16 +30,16 @@ SPARE_RECORDS = 10_000
 
 _MODE = 0o600
 _UNKNOWN_TERM = 0
-"""The term of a record that ``_records_from`` has made up."""
+"""The term of a placeholder that ``_records_from`` yields for a hole in the file."""
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
 
 
 class TimeRecord(NamedTuple):
-    """The entries ``first`` to ``last``, which have one time.
+    """The time of the entries with the indexes ``first`` to ``last``.
 
-    The term and revision are the last one's.
+    The term and revision are those of entry ``last``.
     """
 
     first: int
@@ -51,7 +51,7 @@ class TimeRecord(NamedTuple):
 
 
 class CommitTimes:
-    """Saves the backlog's times, and gives an earlier process's back to its entries.
+    """Saves the times of the backlog's entries, and restores them after a restart.
 
     ``with_saved_times`` runs on the member's thread, and ``save`` on any.
     """
@@ -87,10 +87,10 @@ class CommitTimes:
                 break  # The batch has ended.
             last, revision = covered[-1], UNKNOWN_REVISION
             # A record's term and revision are those of its last entry. They are of no
-            # use if the batch ends before that entry, or if the record is made up.
+            # use if the batch ends before that entry, or in a placeholder.
             if last.index == record.last and record.term != _UNKNOWN_TERM:
                 if last.term != record.term:
-                    break  # The records are from another log.
+                    break  # The record is for another entry that had this index.
                 revision = record.revision
             if last.index == batch.end.index and batch.end.revision != UNKNOWN_REVISION:
                 revision = batch.end.revision
@@ -146,7 +146,7 @@ class CommitTimes:
 
 
 def _records_from(records: list[TimeRecord], index: int) -> Iterator[TimeRecord]:
-    """Yield the records from an entry on, with made-up ones for the holes."""
+    """Yield the records from entry ``index`` on, with placeholders for the holes."""
     start = bisect_left(records, index, key=lambda record: record.last)
     for position in range(start, len(records)):
         record = records[position]

@@ -2,8 +2,8 @@
 
 A *timeline* is one store's history, and a *span* is a section of it without gaps. A
 span has *base backups*, full copies of the store, and numbered *segments* with the log
-entries after them. ``__init__.py`` defines the other terms, and ``objects.py`` the
-envelope.
+entries after them. ``__init__.py`` defines the other terms, and ``objects.py``
+shows how a header and a body are stored.
 
 Each segment's header repeats all that is known about its timeline, because older
 segments expire. Times are Unix microseconds.
@@ -41,20 +41,20 @@ class Parent(msgspec.Struct, frozen=True):
     """True if the restore had no target, so it was meant to lose no write."""
     is_start: bool = False
     """True if the new timeline starts with exactly this state. Until its first base
-    backup is complete, a reader can then rebuild the parent instead of loading that.
+    backup is complete, a reader can then restore this state again in place of the base.
     """
     drops_nospace: bool = False
-    """True if the restore left out NOSPACE alarms, so such a reader must drop them too."""
+    """True if the restore cleared NOSPACE alarms. A reader that repeats it must too."""
     bumped_to: int = 0
     """Set instead of ``is_start`` if the timeline starts with this state, but after a
-    jump: the restore raised the revision to this one. Such a reader repeats the jump
-    too.
+    jump: the restore raised the revision to this one. A reader that repeats the restore
+    must repeat the jump.
     """
     is_automatic: bool | None = None
     """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
     the field; their restore counts as automatic if ``bumped_to`` is set.
 
-    ``start_check.py`` uses it to tell a store's replacement from a drill.
+    ``start_check.py`` uses it to tell a store's replacement from a trial restore.
     """
 
 
@@ -85,7 +85,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class ClockStep(msgspec.Struct, frozen=True):
-    """The leader's clock went back between two times, just before entry ``index``."""
+    """The leader's clock went back from ``from_us`` to ``to_us`` before ``index``."""
 
     index: int
     from_us: int
@@ -121,7 +121,7 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     is_sealed: bool = False
     """True in the empty segment that closes a span. No segment may follow it."""
     has_peers: bool | None = None
-    """None in headers that lack the field; read ``is_from_cluster`` instead."""
+    """None in headers that lack the field. ``is_from_cluster`` covers that case."""
     has_etcd_rules: bool = False
     """True if the entries were applied by etcd's rules, not by revstore's legacy ones.
 
@@ -138,10 +138,10 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     to 999 never existed in it.
     """
     chosen_at: float | None = None
-    """The Unix time, in seconds, at which ``--force-new-cluster`` last chose the
-    store's data. It is 0 if that never happened, and None in headers that lack the
-    field. A member that lacks this timeline's writes may start only if its own data was
-    chosen later (``start_check.py``).
+    """The Unix time, in seconds, at which an operator last *chose* the store's data, by
+    adding ``--force-new-cluster``. It is 0 if that never happened, and None in headers
+    that lack the field. A member that lacks this timeline's writes may start only if
+    its own data was chosen later (``start_check.py``).
     """
 
     @property
@@ -195,7 +195,8 @@ class Head(msgspec.Struct, frozen=True):
     """The number of a recent segment.
 
     The search for the span's last segment starts there. All segments up to this number
-    were written, so one that is missing cannot be taken for the end of the span.
+    were written. So if the last of them is lost, a reader reports damage, instead of
+    concluding that the span ends earlier.
     """
 
     number: int

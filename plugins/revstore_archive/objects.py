@@ -20,8 +20,8 @@ Only ``head`` is ever overwritten. Every object has the same envelope::
     CHECKSUM                         the SHA-256 of its name and all of the above
 
 The name is in the checksum so that a misplaced object counts as damaged. Every later
-format must keep the first line and the checksum, so that a reader can tell it from
-damage.
+format must keep the first line and the checksum, so that an older reader can tell a
+newer format from damage.
 """
 
 from __future__ import annotations
@@ -40,12 +40,13 @@ from revstore_archive.headers import NO_ENTRIES, PartHeader, SegmentBody, Segmen
 from revstore_archive.keys import AGE_MAGIC, KeyFile
 
 FORMAT = 3
-"""The format that is written. Formats 1 and 2 are read by the same code: a higher
-number only keeps out the readers that would misread the objects, or replay them
+"""The format that is written. The same code reads formats 1 and 2. Raise the number
+only to keep out older readers that would misread the objects, or replay them
 differently.
 
 A new kind of entry that changes the revision needs no new format. An older reader would
-ignore it, but then fail, because each segment records the revision that it must end at.
+skip the entry, but not silently: each segment records the revision that it must end at,
+so the replay would fail.
 """
 DIGEST_BYTES = 32
 GZIP = 31
@@ -144,8 +145,8 @@ class Archive:
     def _get(self, name: str) -> bytes | None:
         """Download an object, or return None if it does not exist.
 
-        If the bucket refuses, the cause may be this object, or everything, as with
-        expired credentials. Reading another object tells the two apart.
+        The bucket may refuse only this object, or all of them, as when credentials have
+        expired. Reading another object tells the two cases apart.
         """
         try:
             data = self.bucket.get(name)
@@ -171,7 +172,7 @@ class Archive:
         try:
             return self.bucket.get(name)
         except StorageError as exc:
-            # If another thread has just read this object, it is not the cause.
+            # If another thread has just read this object, the object is not at fault.
             has_other_thread_read_it = self._readable_name == name
             if isinstance(exc, TransientError) or has_other_thread_read_it:
                 raise

@@ -165,7 +165,7 @@ def has_target(span: Span, target: Target) -> bool:
         return bool(span.bases) and revisions[0] <= target.revision <= revisions[-1]
     if target.time_us is not None:
         # A time after the span's end counts too, because an idle store uploads nothing.
-        # ``_check_not_in_gap`` refuses it if there is another explanation.
+        # ``_check_not_in_gap`` refuses that time if a later span shows otherwise.
         return bool(moments) and moments[0].time_us <= target.time_us
     return True
 
@@ -173,7 +173,7 @@ def has_target(span: Span, target: Target) -> bool:
 def _check_one_store(spans: list[Span], target: Target) -> None:
     """Refuse to choose between unrelated stores.
 
-    The one with the latest upload need not be the one in use: an idle store uploads
+    The store with the latest upload need not be the one in use: an idle store uploads
     nothing, and so looks like a stopped one.
     """
     reaching = {span.timeline for span in spans if reaches(span, target)}
@@ -205,9 +205,9 @@ def _check_not_in_gap(spans: list[Span], chosen: Span, target: Target) -> None:
     same_timeline = _spans_of(spans, chosen.timeline)
     if chosen != same_timeline[-1]:  # Changes were lost between this span and the next.
         raise _not_archived(same_timeline, target)
-    # Say that this timeline ends at 10:00, and the target is 11:30. If the next one
-    # began at 11:00, the state at 11:30 was that store's, although it cannot be
-    # restored.
+    # Say that this timeline ends at 10:00, the next one began at 11:00, and the target
+    # is 11:30. The user wants the next one's state. That cannot be restored, or its
+    # span would have been chosen, and the state of 10:00 is no substitute.
     later = [span for span in spans if span.timeline > chosen.timeline]
     if later and started_before(later[0].timeline, target.time_us):
         raise _not_archived(spans, target)
@@ -252,7 +252,8 @@ def _check_not_concurrent(spans: list[Span], candidates: list[Span]) -> None:
     """Refuse to choose between timelines that were written at the same time.
 
     The newest timeline normally replaces the older ones. But if an older one went on
-    after the newest had started, the newest may be a drill beside the store in use.
+    after the newest had started, the newest may be from a trial restore, while the
+    older one is from the store in use.
     """
     newest = candidates[-1].timeline
     for older in dict.fromkeys(span.timeline for span in candidates):

@@ -42,8 +42,10 @@ class Worker:
         self.failures = 0
         """The number of steps that have raised, for the metrics."""
         self.lasting_failures = 0
-        """Those that a prompt retry is unlikely to cure. If a base backup or its check
-        has one during a shutdown, ``Archiver.drain`` stops waiting for them.
+        """The failures that a prompt retry is unlikely to cure: all but TransientError.
+
+        At shutdown, ``Archiver.drain`` stops waiting for a base backup when this count
+        grows in the worker that uploads base backups, or in the one that checks them.
         """
 
     def start(self) -> None:
@@ -79,7 +81,8 @@ class Worker:
         delay_s = POLL_S
         while not self.is_closed:
             self._wake.clear()
-            # Read before the step: one that began before the drain may have left work.
+            # Read this before the step. If ``drain`` is called during a step, that step
+            # may leave work undone, so it must not count as the last.
             is_final = self._is_draining
             try:
                 if self.step(is_final):
@@ -95,7 +98,8 @@ class Worker:
                 if self._is_hurried:
                     delay_s = min(delay_s, HURRIED_DELAY_MAX_S)
             # A drained worker keeps running. A base backup that is still being uploaded
-            # may need it, for example to resolve a conflict.
+            # may need more of its steps, for example to resolve a conflict with another
+            # member's uploads.
             self.is_drained |= is_final
             self._wake.wait(delay_s)
 

@@ -64,7 +64,8 @@ class CopyCheck:
     ) -> None:
         """Call this before the member connects to its peers.
 
-        ``process`` is the random number by which this process knows its own response.
+        ``process`` is a random number that this process puts into its status. It shows
+        whether a response is our own.
         """
         self._replica = replica
         self._files = files
@@ -72,7 +73,7 @@ class CopyCheck:
         self._process = process
         self._flags = GivenFlags.of(replica.settings)
         recorded = read_note(files, layout.DEPLOYMENT, RecordedFlags)
-        # Without a record, there is nothing to compare with, so nothing has changed.
+        # If no earlier run has recorded its flags, treat ours as unchanged.
         self._recorded = recorded or self._flags.applied_to(DEFAULT_FLAGS)
         self._is_settled = False
         """True once this process is known to be the original."""
@@ -90,8 +91,8 @@ class CopyCheck:
     async def run_once(self) -> None:
         """Take the next step. Raises: StorageError."""
         replica = self._replica
-        # After --force-new-cluster, wait until the member list shows the removals. Only
-        # then does the member count as alone.
+        # --force-new-cluster removes all peers, and the rules differ for a member that
+        # is alone. So wait until the member list shows the removals.
         if self._is_settled or replica.forks.is_forcing:
             return
         found = self._local_findings()
@@ -135,9 +136,10 @@ class CopyCheck:
         is_connected = False
         if any(map(self._is_own, statuses)):
             responder = Responder.ITSELF
-            # A cloned machine can reach itself too, and only the peers can reveal that.
-            # But a peer that is down would delay the start, so ask them only if the
-            # token has changed.
+            # A clone of the original's whole machine may resolve the original's host
+            # name to itself. Only the peers can reveal that: they are connected to the
+            # original. But a peer that is down would delay the start, so ask them only
+            # if --initial-cluster-token has changed, which suggests a copy.
             if self._flags.has_new_token(self._recorded):
                 is_connected = await self._is_connected_elsewhere()
         elif any(map(self._is_original, statuses)):
@@ -156,8 +158,9 @@ class CopyCheck:
         return status.identity is not None and status.identity.process == self._process
 
     def _is_original(self, status: PeerStatus) -> bool:
-        # If we are the original, a stale DNS record can lead us to our copy. So believe
-        # only a process that has passed this check itself.
+        # If we are the original, a stale DNS record can lead us to our copy, which must
+        # not stop us. So ignore a process whose own ``CopyCheck`` still keeps it from
+        # connecting to its peers.
         return status.member_id == self._replica.member_id and not status.may_be_copy
 
     def _act(self, verdict: CopyVerdict) -> None:
@@ -182,9 +185,10 @@ class CopyCheck:
         try_note(self._files, layout.DEPLOYMENT, note)
 
     def _take_own_urls(self) -> None:
-        """Propose a 'member update', once this only member has elected itself.
+        """Replace the original's URLs in the member list with ours ('member update').
 
-        The next ``run_once`` sees the result.
+        This copy has no peers, so it soon elects itself, and can then propose the
+        change. A later ``run_once`` sees the result.
         """
         replica = self._replica
         if replica.is_leader:

@@ -1,12 +1,13 @@
 """Limits the URLs that may join through ``--auto-membership`` while auth is enabled.
 
 A new member receives all data, so joining must not be a way around the passwords. Unless
-peers need certificates, its URLs must be in some member's *roster*, that is, in its
-``--initial-cluster``.
+peers need certificates, each of the new member's URLs must be in the *roster* (the
+``--initial-cluster``) of a current member.
 
-That is enough, because members send data only over connections that they open, to the
-URLs in the member list. A process that claims a URL gets nothing unless it answers
-there. A member name proves nothing, nor does the cluster's token.
+Any process can claim a listed URL, but gains no data by that. Members send data only
+over connections that they open, to the URLs in the member list. So the data goes to the
+process that really listens there. A member name or ``--initial-cluster-token`` has no
+such protection, so neither is enough to join.
 """
 
 from __future__ import annotations
@@ -48,8 +49,9 @@ def describe_refusal(urls: Collection[str]) -> str:
 def _without_ordinal(url: str) -> tuple[str, ...]:
     """Return a key that is the same for all pods of one StatefulSet.
 
-    Scaling up restarts no pod, so the running members' rosters lack the new ones. Such
-    a name is still safe: Kubernetes gives it only to a pod that the Service selects.
+    Scaling up restarts no pod, so the running members' rosters lack the new pods. A URL
+    that differs from a listed one only in its ordinal is therefore accepted. That is
+    safe: Kubernetes gives its host name only to a pod that the same Service selects.
     """
     match = _POD_URL.fullmatch(url)
     return match.groups() if match else (url,)

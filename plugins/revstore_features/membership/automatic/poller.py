@@ -46,7 +46,7 @@ class PeerPoller:
         self._urls = roster_urls(settings.initial_cluster)
         self._remind_at = -inf
         self.obstacle = ""
-        """The reason for the latest wait, for a caller that gives up to report."""
+        """The reason for the latest wait. A caller that gives up can report it."""
 
     def include(self, urls: Iterable[str]) -> None:
         """Add URLs to all later surveys."""
@@ -55,9 +55,10 @@ class PeerPoller:
     async def survey(self) -> Survey:
         """Ask all known URLs, and return the report from each, or None.
 
-        A report or a query can name a new URL while this runs. That URL has not been
-        asked, but is in the result with None, like a peer that is down. A founder thus
-        waits for the next survey, instead of overlooking a peer that may have data.
+        While this runs, we can learn of a new URL from a report, or from a peer's query
+        to us. That URL has not been asked, but is in the result with None, like a peer
+        that is down. If it were left out, an empty process could overlook a peer that
+        has data, and create a second cluster.
         """
         reports = await self.ask(sorted(self._urls))
         for report in reports.values():

@@ -1,19 +1,26 @@
 """A healthy member's side of a peer's repair. It serves two calls.
 
-``COPY`` is from a peer whose backend is damaged, and makes any member send a snapshot.
+``COPY`` is from a peer whose backend is damaged. Any member can send it a snapshot.
 
-``FENCE`` is from a peer that has replaced its lost log with an empty one. It may take
-part again only once the leader has committed the *fence*, an entry that publishes the new
-log's ID. A quorum then rejects every candidate that lacks this entry, so the votes of the
-lost log can no longer elect one (``rebuild``). The leader takes the first step that
-applies, and starts over whenever a proposal has been applied:
+``FENCE`` is from a peer that has replaced its lost log with an empty one. That caller
+has forgotten its votes, but a candidate may still count one. If the caller voted again,
+one term could have two leaders. So it first asks the leader to commit the *fence*, an
+entry that *publishes* the new log's ID: it records the ID in the member list.
+
+The caller acknowledges nothing until the leader confirms that the fence is committed.
+So the fence is on a quorum of other members. They reject any candidate that lacks it,
+including one that has counted a forgotten vote. ``rebuild`` has the caller's rules.
+
+The leader takes the first step that applies. If that is a proposal, it starts over once
+the proposal has been applied:
 
     finding                                  step
     ---------------------------------------  ----------------------------------------
     the caller is unknown, or we don't lead  refuse
     the new log's ID is not published        propose the fence
-    the caller has a CORRUPT alarm           propose to clear it
-    otherwise                                reset its progress, and confirm the fence
+    the caller has a CORRUPT alarm           propose to clear the alarm
+    otherwise                                forget the caller's acknowledgements,
+                                             and confirm the fence in the response
 """
 
 from __future__ import annotations
@@ -67,7 +74,7 @@ class RebuildService:
         calls: PeerCalls,
         proposer: Proposer,
     ) -> None:
-        """``data_mismatch`` says how our data differs from the majority's, if it does."""
+        """``data_mismatch`` returns how our data differs from the majority's, or ""."""
         self._member_id = member_id
         self._cluster = cluster
         self._alarms = alarms
@@ -93,7 +100,8 @@ class RebuildService:
         elif links is None or not self._connectivity.is_reachable(sender):
             respond(NOT_SENT)
         else:
-            # The links replace this message with a transfer of the snapshot.
+            # This message carries no data. Given a SNAP message, the transport
+            # (``links``) sends the recipient a snapshot of our backend.
             request = Message(
                 MessageType.SNAP, sender, self._member_id, self._view.term
             )
@@ -103,7 +111,9 @@ class RebuildService:
     def _serve_fence(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step for a fence. Each applied proposal leads back here."""
         log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
-        # Only a log that a repair has created keeps its member from voting too early.
+        # A repair gives the new log a marked ID, and the mark makes its member abstain
+        # until it has applied the fence. Without the mark, the member could vote while
+        # it still lacks entries that it once acknowledged.
         if not is_replacement(log_id):
             respond(errors.bad_request("not the ID of a replacement log"))
             return
@@ -127,10 +137,11 @@ class RebuildService:
             tag = Tag.CLUSTER_MEMBER_ATTR_SET
             self._proposer.propose_as_leader(tag, fence, on_applied)
         elif disarm is not None:
-            # The data that the alarm is about is no longer in use.
+            # The alarm is about the caller's old data, which the repair has replaced.
             self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
         else:
-            # Forget what the lost log has acknowledged, and so send everything again.
+            # The caller no longer has the entries that it acknowledged. Reset Raft's
+            # record of them, or we would never send them again.
             self._consensus.report_new_log(sender)
             respond(UINT64.pack(self._view.term) + UINT64.pack(self._view.commit))
 

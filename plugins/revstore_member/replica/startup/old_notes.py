@@ -1,15 +1,21 @@
 """Converts the files in which a data directory used to record forced recoveries.
 
-Each use of ``--force-new-cluster`` is now in ``Recoveries``, a record that the cluster
-replicates. A directory from before that record has these files (*notes*) instead:
+A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
+removes all others and continues alone. Each is recorded in ``Recoveries``, which the
+cluster replicates. An older directory has up to three files (*notes*) instead:
 
-    file                  content                                     becomes
-    --------------------  ------------------------------------------  -----------------
-    forcings.json         this member's own forced recoveries         ``forced``
-    outlived.json         the times at which a peer was forced into   ``splits``
-                          its own cluster while this one kept serving
-    member/archive.json   ``is_forced``: the operator chose this      a recovery with
-                          data over the archive's later writes        ``is_chosen``
+``forcings.json``
+    The recoveries in which this member was the survivor. They go into
+    ``Recoveries.forced``.
+``outlived.json``
+    The times of former peers' recoveries during which our cluster kept its quorum; a
+    recovery's time is its ID. A member normally stops serving when it learns that a
+    survivor has removed it. For these recoveries it keeps serving, even after a
+    restart. They go into ``Recoveries.splits``.
+``member/archive.json``
+    Its field ``is_forced`` means that the operator added the flag to keep this data,
+    although the archive (the continuous backup) had later writes. It becomes a recovery
+    with ``is_chosen``, so that those writes do not keep the member from starting.
 
 The conversion changes only this member's record. The peers get the additions from
 ``revstore_features.integrity.identity.record_sync``.
@@ -47,9 +53,9 @@ def convert_notes(
     was_chosen = archive_fields.pop("is_forced", False)
     if not (noted or splits or was_chosen):
         return
-    # An operator may have undone a recovery by copying older files over the directory,
-    # which leaves the note behind. So a recovery counts only if the log shows that its
-    # peers were removed.
+    # An operator may have undone a recovery by copying a backup over the directory.
+    # That replaces the log, but does not delete the note. So a recovery counts only if
+    # the log still shows the removal of the peers.
     removed = logged_removals(wal, store)
     # The old format names no survivor, because a member noted only its own recoveries.
     recoveries = [
@@ -62,7 +68,7 @@ def convert_notes(
     add_forced_recoveries(store, Recoveries(forced=tuple(recoveries), splits=splits))
     if not store.backend.capabilities.persistent:
         return  # With a backend in memory, the notes stay the only durable copy.
-    # A crash must not lose both the notes and the record.
+    # Sync the record before deleting the notes, or a crash could lose both.
     store.flushes.flush(sync=True)
     files.write_note(layout.FORCINGS, None)
     files.write_note(layout.OUTLIVED, None)
