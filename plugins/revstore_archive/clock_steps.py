@@ -1,10 +1,11 @@
 """Keeps ``--to-time`` right when a leader's wall clock is set back.
 
-Entries are stored with the times that the leader's clock showed. Forcing them to
-increase would let one wrong date spoil all later ones. So the writer records each
-*step* back (``order_times``). Between two steps, times only increase; that stretch is a
-*pass*. If the clock is set back from 10:30 to 10:00, then 10:15 occurs in two passes,
-and a restore to that time first picks one of them (``resolve_time``).
+Entries are stored with the times that the leader's clock showed. If those times were
+forced to increase, one entry dated next year would give its date to all later entries.
+So the leader records each *step* back instead (``order_times``). Between two steps,
+times never decrease; that stretch is a *pass*. If the clock is set back from 10:30 to
+10:00, then 10:15 occurs in two passes, and a restore to that time must pick one of them
+(``resolve_time``).
 
 A *timeline* is one store's history in the archive, and a *span* is a section of it
 without gaps, with *base backups* from which a restore can start.
@@ -54,9 +55,10 @@ def order_times(
             ordered[offset] = last_us
         else:
             # Estimate what the clock showed just before it was set back: the last
-            # entry's time, plus the time for which the store was then idle. That is
-            # known only between two segments. Add at least 1, because a pass ends
-            # before ``from_us``, and must include its last entry.
+            # entry's time, plus the time for which the store was then idle. Monotonic
+            # time is recorded once per segment, so the idle time is known only for a
+            # segment's first entry. Add at least 1, because a pass ends before
+            # ``from_us``, and must include its last entry.
             idle_us = max(elapsed_us - previous.elapsed_us, 1) if offset == 0 else 1
             from_us = last_us + idle_us
             steps += (ClockStep(first_index + offset, from_us, to_us=time_us),)
@@ -65,7 +67,10 @@ def order_times(
 
 
 def resolve_time(spans: list[Span], time_us: int) -> list[Span]:
-    """Return the spans, with each timeline narrowed to one pass that has the time."""
+    """Return the spans, with each timeline narrowed to one pass that covers the time.
+
+    A timeline without such a pass is returned unchanged.
+    """
     timelines = groupby(spans, lambda span: span.timeline)
     return [span for _, own in timelines for span in _resolve(list(own), time_us)]
 
@@ -73,7 +78,7 @@ def resolve_time(spans: list[Span], time_us: int) -> list[Span]:
 def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     """Choose the pass for the spans of one timeline, and warn if there are several."""
     steps = next((span.last.clock_steps for span in spans[::-1] if span.last), ())
-    # Only the passes that have the time.
+    # Only the passes that cover the wanted time.
     passes = [
         _Pass(narrowed, end)
         for start, end in pairwise([None, *steps, None])
@@ -86,14 +91,16 @@ def _resolve(spans: list[Span], time_us: int) -> list[Span]:
     def ran_ahead(each: _Pass) -> bool:
         """Return whether a pass ended in the future, so that its clock was wrong.
 
-        That matters only for a wanted time in the past.
+        If the wanted time is in the future too, only a wrong clock can have shown it.
+        The result is then False, so that the pass is not skipped.
         """
         return each.end is not None and time_us <= now < each.end.from_us
 
     # Prefer the first pass: restoring the second would also include the writes that the
     # first made after the wanted time. But suppose that the clock jumped to next year
     # on Monday, and was corrected an hour later. The first pass then covers Tuesday
-    # too, although it has none of the writes since the correction. So skip such a pass.
+    # too, although it has none of the writes since the correction. So skip a pass that
+    # ran ahead.
     chosen = next((each for each in passes if not ran_ahead(each)), passes[-1])
     step = passes[0].end
     assert step is not None
@@ -128,8 +135,8 @@ def _between(
         if bases or end is None:
             narrowed.append(span._replace(bases=bases, time_indexes=indexes))
     base_times_us = [base.time_us for span in narrowed for base in span.bases]
-    # Reject a pass that ended before the wanted time. It ended at ``from_us``, which is
-    # only an estimate, or at its newest base if that is later.
+    # Reject a pass that ended before the wanted time. ``from_us`` only estimates that
+    # end, so a base with a later time extends the pass.
     if end and time_us > max([end.from_us - 1, *base_times_us]):
         return []
     has_earlier_base = any(each <= time_us for each in base_times_us)
@@ -139,8 +146,9 @@ def _between(
 def _seen_from_pass(base: BaseHeader, start: ClockStep | None) -> BaseHeader:
     """Return a base with the time that it counts as in the pass after ``start``.
 
-    A base from 10:20 precedes a step from 10:30 to 10:00, so it can be replayed to the
-    second 10:15. It would look too new for that, so it counts as taken at 10:00.
+    Suppose that a base is taken at 10:20, and at 10:30 the clock is set back to 10:00.
+    A restore to the second 10:15 can start from that base, but would reject it as too
+    new. So in the second pass, the base counts as taken at 10:00.
     """
     if start and base.position.index < start.index:
         return replace(base, time_us=min(base.time_us, start.to_us))

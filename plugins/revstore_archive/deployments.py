@@ -3,15 +3,17 @@
 A *deployment* is one installation of a store, named by its *token*, the value of
 ``--initial-cluster-token``. A *drill* is a trial restore beside the running original.
 A *timeline* is one store's history in the archive. It belongs to the deployment in its
-last segment's header, its *owner*; older headers name none.
+last segment's header, its *owner*. A header from an older release names no owner.
 
-A member never writes to another deployment's timeline, even if its disk is a copy from
-there. The difficulty is that etcd needs the token only for a cluster's first start. A
-member with the default token may thus belong to any deployment. Its peer URLs, and those
-in its member list, are then compared with the owner's.
+A member that runs on a copy of production's disk could mix its own writes into
+production's backup. So a member never writes to another deployment's timeline. The
+difficulty is that etcd needs the token only for a cluster's first start, so a member
+with the default token may belong to any deployment. Peer URLs then decide: those in its
+flags, those in its member list, and the owner's.
 
-A ``Span`` is a section of a timeline, a ``Tail`` is its last segment, and the ``Feed``
-describes the running member. ``deployment_choice.py`` has the rules for restores.
+A ``Span`` is a section of a timeline, a ``Tail`` is a timeline's last segment, and the
+``Feed`` describes the running member. ``deployment_choice.py`` has the rules for
+restores.
 """
 
 from __future__ import annotations
@@ -40,8 +42,8 @@ def may_continue(feed: Feed, last: SegmentHeader) -> bool:
     if owner.token == token:
         return True
     # A different token is acceptable in one case. A member that joins a Raft cluster
-    # needs no token, so it often has the default one. A local log shows that it is a
-    # Raft member, and not one of an external log such as PostgreSQL.
+    # needs no token, so it often has the default one. ``has_local_log`` excludes the
+    # members that use an external log, such as PostgreSQL, instead of Raft.
     is_joiner = token == DEFAULT_TOKEN and feed.has_local_log and feed.has_peers()
     # But it must have joined the owner's cluster. A copy that has become a cluster of
     # its own lists none of the owner's members.
@@ -72,7 +74,10 @@ def deployments_of(spans: list[Span]) -> dict[str, Deployment | None]:
 
 
 def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
-    """Return the timelines' spans that are not known to be another deployment's."""
+    """Return the spans, except those of timelines known to be another deployment's.
+
+    An owner with another token counts as ours if it ran at one of our peer URLs.
+    """
     if deployment.token == DEFAULT_TOKEN:
         return spans  # A restart needs no token, so ours may have been any.
     by_timeline = deployments_of(spans)
@@ -86,7 +91,10 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
 
 
 def own_tails(feed: Feed, tails: list[Tail]) -> list[Tail]:
-    """Return the tails that a starting member must not be behind: its deployment's."""
+    """Return the tails of the member's own deployment.
+
+    ``start_check.py`` compares a starting member with these, to detect a stale disk.
+    """
     former = _former_timelines(feed, tails)
     return [t for t in tails if t.timeline in former or may_continue(feed, t.header)]
 
@@ -95,8 +103,9 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     """Return the timelines that a store wrote under a token that its flags now omit.
 
     Suppose that a store archives as "prod", and is restarted from a stale disk without
-    a token, which a restart does not need. It may not continue the timeline of "prod".
-    But the check at startup must still compare with it, to notice the stale disk.
+    a token, which a restart does not need. ``may_continue`` can then reject the
+    timeline of "prod". But the check at startup must still compare the member with that
+    timeline, to notice the stale disk.
     """
     if feed.deployment.token != DEFAULT_TOKEN:
         return set()
@@ -104,14 +113,16 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     # But the default URL may only mean that the restart has omitted the URL's flag too.
     if feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls:
         return set()
+    # Find the timelines that were written at our peer URLs, by this store or by a copy
+    # of its disk. A copy has the same store IDs, the random IDs of the members' logs.
     tokens: dict[str, str] = {}  # By timeline.
     for tail in tails:
         owner = tail.header.deployment
         ran_here = owner is None or feed.listed_urls().intersection(owner.peer_urls)
         if ran_here and tail.header.store_ids & feed.store_ids():
             tokens[tail.timeline] = owner.token if owner else DEFAULT_TOKEN
-    # If the timelines have several tokens, one may be from a copy of this store. Its
-    # newer data must not keep the original from starting, so claim none of them.
+    # With several tokens, we cannot tell which was ours and which a copy's. A copy's
+    # newer data must not keep the original from starting, so return no timeline.
     has_one_token = len(set(tokens.values())) == 1
     return set(tokens) if has_one_token else set()
 

@@ -12,8 +12,13 @@ lost, no replay gets past it, so the range ends there, and the next base starts 
     segments    1  2  3  4  5  6  -  8  9  10
     ranges      [--------------]        [---]
 
-The leader may expire objects meanwhile, and deletes a base's header first. So before a
-missing object is reported, its base is checked: if that has gone too, nothing is wrong.
+The leader may delete expired objects while these commands run, which would look like
+damage. But it deletes a base's header before the objects that the base needs. So a
+missing object is reported only if the header still exists (``has_expired``).
+
+A *stand-in* base is no real backup, and has no parts or hashes. A new timeline has one
+until its first base is complete. Loading it rebuilds the state that the store began
+with: an empty store, or the moment that the store was restored to.
 """
 
 from __future__ import annotations
@@ -75,8 +80,8 @@ def list_ranges(archive: Archive, span: Span, problems: list[str]) -> list[Range
     family = span.last.origin.family if span.last else ""
     limit: _ReplayLimit | None = None  # Of the current range; None if there is none.
     for base in _complete_bases(archive, span, problems):
-        # A base beyond the limit starts a new range. In the example above, A's limit is
-        # segment 7, so B joins A's range, and C starts another.
+        # A base beyond the limit starts a new range. In the module's diagram, A's limit
+        # is segment 7, so B joins A's range, and C starts another.
         if limit is None or base.first_segment > limit.next_number:
             limit = _find_limit(archive, span, base, stored, problems)
             if limit is None:
@@ -117,7 +122,7 @@ def _find_limit(
     if is_segment_missing:
         if has_expired(archive, span.name, base):
             return None
-        # Report the name under which the segment was uploaded.
+        # Old segments are merged into larger files. Report the name before any merge.
         name = f"{span.name}/{single(next_number).path}"
         problems.append(str(archive.damaged(name, "is missing")))
     return _ReplayLimit(_last_moment(archive, span, files, problems), next_number)
@@ -156,7 +161,7 @@ def verify_span(
 
     Each base has the hashes that the member computed from its own data. The loaded
     state must match this base's, and the replayed state the next one's. A base that
-    expires meanwhile gets no result.
+    fails because it has expired meanwhile gets no result.
 
     Raises:
         ConfigError, StorageError: the key is wrong, or the bucket cannot be read.

@@ -94,8 +94,8 @@ def wants_initial(values: Mapping[str, Any]) -> bool:
 def has_history(values: Mapping[str, Any]) -> bool:
     """Return whether the member's archive has any store's data.
 
-    If it has none, the member starts as a new, empty store. So a URL that looks mistyped
-    or unmounted raises ConfigError instead.
+    False lets the member start as a new, empty store, which would hide a mistyped URL
+    or an unmounted file system. So a URL that looks wrong raises ConfigError instead.
     """
     from revstore_archive.catalog import is_empty
     from revstore_archive.options import open_archive
@@ -122,7 +122,8 @@ def has_history(values: Mapping[str, Any]) -> bool:
 def describe_own(values: Mapping[str, Any]) -> str:
     """Describe the newest data of this member's deployment in the archive, or return "".
 
-    An empty member has lost such data. Unless it is told to restore, it refuses to start.
+    If there is such data and the member is empty, it has probably lost its disk. The
+    caller then refuses to start an empty store, and shows this text in the error.
     """
     from revstore_archive.catalog import is_empty, read_timeline, timeline_names
     from revstore_archive.deployments import own_spans

@@ -21,11 +21,12 @@ class Stopwatch:
 
     def __init__(self, retention_s: float) -> None:
         self.margin_us = int(retention_s * DOWNTIME_TO_RETENTION_RATIO * 1e6)
-        """The most that one downtime, between two processes' uploads, adds to the age.
+        """The most that one downtime adds to the age.
 
-        No monotonic clock spans that time, so the wall clock measures it, and may be
-        wrong. The retention keeps this much extra, so one overestimate expires nothing
-        early.
+        A *downtime* lasts from the timeline's last upload until a new process first
+        calls ``follow``. No monotonic clock spans it, so the wall clock measures it,
+        and may be wrong. The retention keeps backups for this much longer, so one
+        overestimate expires nothing early.
         """
         self._offset_us = -_monotonic_us()
         self._is_set = False

@@ -1,15 +1,16 @@
 """Keeps a server from creating an empty store while its archive has the data.
 
-The *archive* is a continuous backup. If it has this deployment's data and the server has
-none, a disk was probably lost, and serving an empty store would hide that. The exception
-is a store that still exists elsewhere, at running peers or in PostgreSQL.
-``check_new_store`` uses the first row that matches:
+The *archive* is a continuous backup, which several *deployments* (installations) may
+share. If it has this deployment's data and the server has none, a disk was probably
+lost, and serving an empty store would hide that. The exception is a store that still
+exists elsewhere, at running peers or in PostgreSQL. ``check_new_store`` uses the first
+row that matches:
 
     finding                                                   the server
     --------------------------------------------------------  ----------
     the store exists elsewhere                                starts
-    the archive is readable, and has no data                  starts
-    the store exists elsewhere after the archive was read     starts
+    the archive is readable, and has no data of ours          starts
+    a second look finds that the store exists elsewhere       starts
     otherwise                                                 exits
 """
 
@@ -42,7 +43,9 @@ RESTORE_EXTERNAL_LOG = "run 'revstore restore' once, with this member's flags"
 async def check_new_member(
     settings: MemberSettings, peers: PeerSettings | None
 ) -> None:
-    """Check a member that no running cluster has admitted, if it has no data.
+    """Run ``check_new_store`` if the member's data directory is empty.
+
+    A member that a running cluster has just admitted needs no check, and skips this.
 
     Raises: see ``check_new_store``.
     """

@@ -1,20 +1,22 @@
 """Compares this member's data with its peers' at intervals, by digests.
 
-A *digest* is a set of checksums of a member's state at one log index (``digests``). In
-each *round*, this member requests the digest at one index from all peers, and compares
-them with its own. Every member runs its own rounds, because the leader may be the one
-that differs, or may run etcd.
+A *digest* describes a member's state at one log index. It has one checksum for each
+*aspect*, such as the keys or the leases (``digests``). In each *round*, this member
+requests the digest at one index from all peers, and compares the responses with its own
+digest. Every member runs its own rounds, because the leader may be the member that
+differs, or may run etcd.
 
-A member can take a digest only while it is at that index. Idle members stay there, but
-busy ones have moved on when the request arrives. For those, a round proposes a *marker*:
-a log entry without effect, at which every member takes a digest and keeps it. The next
-round then compares at the marker. ``needs_marker`` uses the first row that matches:
+A member can take a digest only at its applied index. Idle members stay at one index,
+but busy ones have moved on when the request arrives, and return an empty digest. This
+member then proposes a *marker*: a log entry without effect, at which every member takes
+a digest and keeps it. The next round compares at the marker. ``needs_marker`` uses the
+first row that matches:
 
     at the end of a round                           propose a marker?
     ----------------------------------------------  ---------------------------------
     every digest received could be compared         no, so an idle cluster stays idle
     the round was already at a marker               no, another would not help
-    a marker has been applied since its index       no, the next round uses that one
+    a marker after the round's index is applied     no, the next round uses that one
     there is no leader                              no
     otherwise                                       yes
 """
@@ -63,9 +65,9 @@ class _Round:
     waiting: set[int]
     """The peers that have yet to respond."""
     digests: dict[int, Digest] = field(default_factory=dict)
-    """The responses by peer. One is empty if the peer has moved past the index."""
+    """The responses by peer. A peer that has passed the index sends an empty digest."""
     etcd_peers: list[int] = field(default_factory=list)
-    """The peers that have no digests, and so are compared by HashKV."""
+    """The peers that do not implement digests, and so are compared by HashKV."""
 
 
 def needs_marker(
@@ -156,8 +158,9 @@ class DigestCheck(Component):
             return
         if replica.has_external_log and not replica.is_leader:
             # With an external log (PostgreSQL), a follower reaches only the leader, and
-            # two members cannot tell which one is wrong. So drop the digests and their
-            # earlier results. The leader sends its verdict (``Quarantine.inform``).
+            # two members cannot tell which one is wrong. So drop the digests, and the
+            # results of earlier rounds. The leader, which sees all members, tells each
+            # follower whether it is in the majority (``Quarantine.inform``).
             self.differences.retain(current.etcd_peers)
             current.digests.clear()
         if any(current.digests.values()):
@@ -168,8 +171,9 @@ class DigestCheck(Component):
             self._compare_hashes(current.etcd_peers)
 
     def _compare_hashes(self, peers: list[int]) -> None:
-        # At a compaction's revision, etcd responds with the hash that it took during
-        # that compaction. So this member must take one then too.
+        # Asked for HashKV at a compaction's revision, etcd returns the hash that it
+        # took during that compaction. To have a comparable value, this member must
+        # hash during its compactions too.
         self._replica.store.request_compaction_hashes()
         self._hashes.start_if_due(peers)
 
@@ -212,13 +216,13 @@ class DigestCheck(Component):
         if may_alarm and self._replica.is_leader:
             corrupt: set[int] = set()
             for aspect in _corrupt_aspects(results):
-                # These are the members outside the majority, or without one, the ID 0,
-                # which stands for the whole cluster.
+                # These are the members outside the majority. If there is no majority,
+                # it is the ID 0, which stands for the whole cluster.
                 corrupt |= self.differences.blames[aspect].alarm_members()
             self._corruption.raise_alarms(corrupt, {"index": index})
 
 
 def _corrupt_aspects(results: Mapping[int, Matches]) -> set[str]:
-    """Return the aspects that differ, except those that can in a healthy cluster."""
+    """Return the aspects that differ, except those for which that is harmless."""
     different = {name for each in results.values() for name in each if not each[name]}
     return different - HARMLESS_ASPECTS

@@ -5,16 +5,19 @@ next restart, and split the rebuilt cluster. So the decision depends on whether 
 is *new* or *left over* from the last start, and on the peers that respond.
 ``decide_force`` uses the first row that matches:
 
-    the flag                         the peers                        action
-    -------------------------------  -------------------------------  -----------
-    any, on a copy of a member       any                              FORCE
-    new                              have a leader or a quorum        REFUSE
-    new                              otherwise                        FORCE
-    left over                        have a quorum, counting us       IGNORE
-    left over from before a reboot   otherwise                        IGNORE
-    left over                        otherwise                        WAIT, then FORCE
+    the flag              the peers                                action
+    --------------------  ---------------------------------------  ----------------
+    any, on a copy        any                                      FORCE
+    new                   have a leader, or a quorum without us    REFUSE
+    new                   otherwise                                FORCE
+    left over             have a leader, or a quorum counting us   IGNORE
+    left over, rebooted   otherwise                                IGNORE
+    left over             otherwise                                WAIT, then FORCE
 
-``force_flag`` gathers the findings and acts.
+A *copy* is a process that runs on a copy of the data directory of a member, the
+*original*. *Rebooted* means that this machine has restarted since the flag last took
+effect. WAIT repeats the decision with new responses, so peers that return in time lead
+to IGNORE. ``force_flag`` gathers the findings and acts.
 """
 
 from __future__ import annotations
@@ -74,7 +77,8 @@ def decide_force(found: ForceFindings) -> ForceAction:
         # Refusing to start would cost the cluster a member.
         return ForceAction.IGNORE
     if found.age is FlagAge.REBOOTED:
-        # After a power failure, the other machines may take any time to return.
+        # A power failure may have stopped all machines. The others may take any time to
+        # return, so no wait would show that they are lost.
         return ForceAction.IGNORE
     # The quorum is lost again, and the operator may have restarted this member to force
     # it a second time. But all members may also be restarting, so first give them time.
@@ -108,17 +112,21 @@ def runs_on_copy(
     any sign of its member ID in ``statuses`` comes from another process.
 
     A copy always obeys ``--force-new-cluster``. Mistaking the original for a copy would
-    thus split the cluster at an ordinary restart, if the flag is left over. So the two
-    signs that can mislead count only if the operator has just changed something.
+    thus split the cluster at an ordinary restart, if the flag is left over. Two signs
+    of a copy can mislead, so they count only if the operator has just changed a flag:
+
+    1. A peer has a connection to our member ID. This counts if the flag is new.
+    2. The peers list our ID with URLs, and none is ours. This counts if the flag is
+       new, or if our URLs have changed since the last run.
     """
     is_flag_new = age is FlagAge.NEW
-    # The first sign: a peer has a connection to our member ID. That normally leads to
-    # the original, but it may be the dead connection to our own crashed process.
+    # Sign 1. The connection normally leads to the original, but it may be the dead
+    # connection to our own crashed process.
     is_connected = any(status.is_connected_to(member_id) for status in statuses)
     if is_connected and is_flag_new:
         return True
-    # The second sign: the peers' member lists have URLs for our ID, and none is ours.
-    # But after 'member update', an original can keep its outdated URLs for good.
+    # Sign 2. An original can show it too: 'member update' changes only the member list,
+    # so the member's flags may keep the old URLs for good.
     listed_urls = frozenset(
         url
         for status in statuses
@@ -128,7 +136,7 @@ def runs_on_copy(
     )
     are_urls_new = given.has_none_of(recorded.peer_urls)
     unlisted_urls_mean_copy = bool(listed_urls) and (is_flag_new or are_urls_new)
-    # ``decide_copy`` tests that sign, and the reliable ones: the original responds, or
+    # ``decide_copy`` tests sign 2, and the reliable signs: the original responds, or
     # did so at an earlier start, or both the token and the URLs have changed.
     has_original = any(status.member_id == member_id for status in statuses)
     found = CopyFindings(

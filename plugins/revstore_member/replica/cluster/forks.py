@@ -5,9 +5,11 @@ the two histories without noticing. A fork has one of two causes:
 
 1. A majority *starts over* without this member: it gets new logs, either empty or
    restored from the backup that the cluster first started from. Its cluster ID and
-   member IDs are the same as before. But each log has an ID too (``damage.log_ids``),
-   so its leader sends another log ID than the one in our member list.
-2. ``--force-new-cluster`` removes members that are still running.
+   member IDs are the same as before. But each log has an ID too, which its member
+   *publishes* in the member list (``damage.log_ids``). So the majority's leader sends a
+   log ID that differs from the one in our member list.
+2. This member starts with ``--force-new-cluster``, which removes its peers without
+   their knowledge. If they are still running, they continue the old history.
 """
 
 from __future__ import annotations
@@ -50,7 +52,8 @@ class Forks(Component):
     def is_forcing(self) -> bool:
         """True until this member has applied the removals of ``--force-new-cluster``.
 
-        Its member list still has the former peers then, so the check for copies waits.
+        Until then, its member list still has the former peers. Code that needs to know
+        whether the member is alone, such as ``identity.copies``, must wait.
         """
         return self._progress.applied < self._forced_index
 
@@ -69,8 +72,9 @@ class Forks(Component):
         log_id = message.vote
         if log_id and log_id != self._checked_log_ids.get(sender):
             self._check_log_id(sender, log_id)
-        # Drop only a leader's messages. As a follower, such a member is harmless, and
-        # finds out from our log that it must stop.
+        # Drop only a leader's messages. A follower that has started over cannot change
+        # our log. It finds its former log ID in the entries that it receives, and stops
+        # (``check_log_not_lost``).
         if sender in self._started_over and message.type in REPLICATION_TYPES:
             self._report(sender)
             return False
@@ -85,7 +89,8 @@ class Forks(Component):
             # We have yet to apply the entry that publishes this member's log ID. Until
             # then, any ID matches, so check again at the next message.
             self._checked_log_ids.pop(member, None)
-        # The ID of a log that a repair has created always matches.
+        # A member that repairs itself gets a new log too, but is no fork: it refills
+        # that log from this cluster. Its new log ID is marked, and always matches.
         if matches_published(cluster, member, log_id):
             self._started_over.discard(member)
         else:

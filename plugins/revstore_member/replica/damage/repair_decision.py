@@ -41,7 +41,7 @@ class Support(NamedTuple):
     """The value of ``--self-repair``."""
     consensus: str
     can_refill: bool
-    """The consensus plugin can refill an empty member, or has an external log."""
+    """An emptied member can get its data back, from a leader or an external log."""
 
 
 def find_unsupported(support: Support) -> str:
@@ -79,7 +79,8 @@ def find_refusal(
     if unsupported:
         return unsupported
     if is_resumed:
-        return ""  # This repair has been counted, and the files have already moved.
+        # The first attempt counted toward the limit, and set the damaged files aside.
+        return ""
     if recent_repairs >= REPAIRS_MAX:
         return f"it has just done so {REPAIRS_MAX} times; replace its disk"
     return ""
@@ -95,8 +96,8 @@ def find_sources(
     sources = []
     for status in sorted(responses, key=lambda status: not status.is_leader):
         member = status.find(own_urls)
-        # A cluster that has never seen this member run was created or restored at the
-        # same addresses, and need not have this member's data.
+        # If the peer has never seen this member run, its cluster may be another one,
+        # created or restored at the same addresses. It may lack this member's data.
         if member is None or not member.has_started:
             continue
         ids = Ids(member.id, status.cluster_id)
@@ -108,7 +109,8 @@ def find_sources(
 def find_rebuild_source(sources: Sequence[Source]) -> Source | None:
     """Return a leader that can commit without the damaged member, if there is one.
 
-    A member that gives up its log cannot vote until such a leader has refilled it.
+    In a *rebuild*, the member gives up its log, and cannot vote until a leader has
+    refilled it. That takes a new commit, so the other members must be a quorum.
     """
     for source in sources:
         if source.status.has_quorum_without(source.ids.member_id):
