@@ -34,12 +34,15 @@ class Chain:
         self.sizes: dict[str, int] = {}
         """Lower bounds for the objects' uncompressed sizes, by path.
 
-        Only ``Merger`` needs them, to plan merges that fit in memory. The check's
-        listing supplies the compressed sizes. ``Maintenance`` and ``Merger`` enter the
-        real ones of the segments that they have seen.
+        Only ``Merger`` needs them, to plan merges that fit in memory. A listing shows
+        only the compressed size, which serves as the bound. The real size replaces it
+        once this member has uploaded the segment, or read it for a merge.
         """
         self._versions: dict[str, str] = {}
-        """Each object's ``Stat.version`` when it was first listed, or last read."""
+        """Each object's ``Stat.version`` at its last read, or else its first listing.
+
+        If a later listing shows another version, the object has been rewritten.
+        """
         self._last_read: dict[str, int] = {}
         """The number of the check that last read each object, or 0."""
         self._checks = 0

@@ -5,12 +5,13 @@ A *drill* is a trial restore beside the running original. A *timeline* is one st
 history in the archive, and a ``Span`` is a section of one. The newest timeline is no
 safe choice: it may be a drill's, and an idle original looks just like a stopped one.
 
-So a restore follows the first of these rules that finds its *target*, the requested
-moment:
+So a restore goes by *our* deployment, the one that the restored store will run in. It
+uses the first of these groups that has the *target*, the requested moment:
 
-1. The timelines with its own token.
-2. The timelines that were written at its own URLs, as before a change of the token.
-3. All timelines, if they are from one deployment. Otherwise, it lists them and fails.
+1. The timelines with our token.
+2. The timelines that were written at our peer URLs, in case our token has changed.
+3. All timelines. If those that reached the target are from several deployments, the
+   restore lists them and fails.
 
 ``selection.py`` then picks a single span from those timelines.
 
@@ -50,7 +51,7 @@ SEVERAL = "the archive has timelines of several deployments"
 def spans_for(
     archive: Archive, spans: list[Span], deployment: Deployment | None, target: Target
 ) -> list[Span]:
-    """Return the spans that a restore may use, by the three rules above.
+    """Return the spans that a restore may use, by rules 1 to 3 above.
 
     ``deployment`` is the one to restore for. If it is None, only rule 3 applies.
 
@@ -111,7 +112,7 @@ def _own_timelines(
     unrecorded = by_timeline.keys() - recorded.keys()
 
     def own_unrecorded(after: str = "") -> set[str]:
-        """Return the unrecorded timelines that are ours; names sort by their age."""
+        """Return our unrecorded timelines that are newer than timeline ``after``."""
         # Each timeline's last span that has a base, or may have had one.
         last_spans = {
             span.timeline: span for span in spans if span.bases or span.problems
@@ -124,7 +125,8 @@ def _own_timelines(
 
     own = {name for name, owner in recorded.items() if owner.token == deployment.token}
     if own:
-        # After a downgrade, our newest timeline can be an unrecorded one.
+        # An older release records no deployment. So after a downgrade, our newest
+        # timeline can be unrecorded. Timelines' names sort from oldest to newest.
         yield own | own_unrecorded(after=max(own))
     at_own_urls = {
         name for name, owner in recorded.items() if shares_peer_url(owner, deployment)
@@ -205,9 +207,9 @@ def _check_one_deployment(
 
 
 def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
-    """Return whether the newest unrecorded timeline is from no recorded deployment.
+    """Return whether the newest unrecorded timeline may be a further deployment's.
 
-    It is if its members have other client URLs, or if it cannot be read to find out.
+    It may be if it shares no client URL with a recorded deployment, or is unreadable.
     """
     by_timeline = deployments_of(spans)
     recorded = [owner for owner in by_timeline.values() if owner]
@@ -227,7 +229,8 @@ def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
 def _fits(span: Span, target: Target) -> bool:
     """Return whether a span's store reached the target, and did not start after it.
 
-    The user may then mean that store, even if the target has expired from its timeline.
+    The user may mean any store that fits. That holds even if the retention has deleted
+    the target, so that another store's data is not silently restored instead.
     """
     # A restored store's own history begins at the revision that it was restored to.
     inherited = span.last.origin.revision if span.last else 0

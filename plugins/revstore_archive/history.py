@@ -5,8 +5,8 @@ gaps: *base backups*, and *segments* with the log entries after them. A restore 
 three steps:
 
 1. Plan: choose the span (``deployment_choice.py``, ``selection.py``).
-2. Load the last base before the target, and replay the entries up to it (``reader.py``).
-   If a base is damaged, try an older one. If it expires meanwhile, plan again.
+2. Load the last base before the target, and replay to the target (``reader.py``). If
+   the base is damaged, try an older one. If the retention deletes it, plan again.
 3. Collect warnings about whatever the result may lack. After a failure, name the newest
    moment that can be restored instead.
 """
@@ -133,8 +133,8 @@ class ArchivedHistory(History):
     def _candidate_bases(self) -> Iterator[tuple[Span, BaseHeader]]:
         """Yield the bases that lead to the target, best first, each with its span."""
         yield from ((self._span, base) for base in self._bases)
-        # If the store was idle during a gap, the next span begins with a base at the same
-        # revision. That is the last resort, as it may have later leases or users.
+        # If no key changed after the target revision, a later span may have a base at
+        # that very revision. It is the last resort: it may have later leases or users.
         for span in self._spans[self._spans.index(self._span) + 1 :]:
             if span.timeline != self._span.timeline:
                 continue
@@ -205,7 +205,8 @@ class ArchivedHistory(History):
             position.index,
             position.revision,
             was_newest=revision is None and time_us is None,
-            # A restore clears the NOSPACE alarms. Older headers lack this field.
+            # A restore clears the NOSPACE alarms. A reader that rebuilds the new
+            # store's first state from this parent must know to do the same.
             drops_nospace=True,
             is_automatic=self._is_automatic,
         )
@@ -221,8 +222,9 @@ class ArchivedHistory(History):
             self._forced_recovery_warning(),
         ]
         warnings.append(other_deployments(self._spans, span.timeline))
-        # Leases, users and compactions change without a new revision, so a base may have
-        # later ones than its revision had. A base at index 0 precedes all entries.
+        # Leases, users and compactions change without a new revision. So a base at the
+        # target revision may include such changes from after that revision's write. A
+        # base at index 0 cannot, because it precedes all entries.
         if base.position.revision == revision and base.position.index > 0:
             warnings.append(
                 f"revision {revision} comes from a base backup, so its leases, users and "
@@ -244,7 +246,7 @@ class ArchivedHistory(History):
         return self._describe(reader)
 
     def _later_writes(self) -> str:
-        """Warn if the parent timeline has writes after this store's starting point."""
+        """Return a warning if the chosen timeline lacks later writes of its parent."""
         origin = origins(self._spans).get(self._span.timeline, Origin())
         if origin.parent is None:
             return ""

@@ -96,8 +96,8 @@ def parse_target(values: Values) -> Target:
 def check_is_past(time_us: int, newest_us: int) -> None:
     """Raise ConfigError for a time that is in the future.
 
-    ``newest_us``, the archive's latest time, counts too: its writer's clock may be
-    ahead.
+    A time up to ``newest_us``, the latest in the archive, is always accepted. The clock
+    of the member that uploaded it may be ahead of ours.
     """
     if time_us > max(now := now_us(), newest_us):
         raise ConfigError(
@@ -117,7 +117,8 @@ def open_archive(
 ) -> Archive:
     """Return the archive at a URL, without any request to it.
 
-    With ``report``, requests are retried for minutes; see ``RetryingBucket``.
+    If ``report`` is given, failed requests are retried for minutes, and it is called
+    with the reason for each wait (``RetryingBucket``).
 
     Raises:
         ConfigError: the URL or the key file is invalid.

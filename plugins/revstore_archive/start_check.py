@@ -2,7 +2,9 @@
 
 Such a member would serve without writes that clients saw acknowledged. So each process
 compares its log with the *tail*, the last uploaded segment, of its store's *timelines*,
-the histories in the archive. It does so before it writes there:
+the histories in the archive. It does so before it writes there. A member that is
+*behind* lacks writes that a tail has. It may only be lagging, so it first catches up
+with its cluster, and is then compared again:
 
     PENDING --- not behind -------------------------------> PASSED
       |   |                                                  ^  ^
@@ -44,8 +46,9 @@ class State(Enum):
     PENDING = auto()
     """The archive has not been read yet."""
     PASSED_EMPTY = auto()
-    """The archive had no timeline of this store. It may just not be mounted yet, so
-    each takeover checks again, but only the timelines that are older than this process.
+    """The archive had no timeline of this store. Its volume may just not be mounted
+    yet. So the check is repeated whenever this member, as the leader, looks for a span
+    to upload to (a *takeover*). Only timelines that began before this process count.
     """
     CATCHING_UP = auto()
     """The archive is ahead, but the member's log or its peers may have the rest."""
@@ -130,11 +133,12 @@ class StartCheck:
     def is_given_up(self, tail: Tail) -> bool:
         """Return whether the operator has chosen this store's data over a timeline's.
 
-        ``--force-new-cluster`` does that. If both were forced, the later choice wins.
+        Starting a store with ``--force-new-cluster`` chooses its data. If the store
+        that wrote the timeline was forced too, the later choice wins.
         """
         header = tail.header
-        # Older headers do not record the time of a choice. Their store was in use up to
-        # its last write, so only a choice after that overrides it.
+        # An older header does not say when its store was forced. That may have been as
+        # late as its last write, so assume that time.
         chosen_at = (
             header.time_us / 1e6 if header.chosen_at is None else header.chosen_at
         )
@@ -209,11 +213,12 @@ class StartCheck:
         # A replacement runs at one of this store's peer URLs; a drill runs elsewhere.
         shared_urls = set(deployment.peer_urls) & set(self._feed.deployment.peer_urls)
         is_automatic = parent.is_automatic
-        if (
-            is_automatic is None
-        ):  # An older header lacks it, so a jump is the only sign.
+        # An older header lacks the field. The only sign of an automatic restore is then
+        # that it raised the revision (a *jump*).
+        if is_automatic is None:
             is_automatic = bool(parent.bumped_to)
-        # Someone who tests a restore by hand has the default URL too, on any machine.
+        # A drill by hand often has the default URL, on whichever machine it runs. So
+        # sharing that URL counts only for an automatic restore.
         if not is_automatic:
             shared_urls.discard(DEFAULT_PEER_URL)
         if not shared_urls:
@@ -230,7 +235,7 @@ class StartCheck:
         return self._must_stop_for(catalog.start_time_us(newer.timeline) / 1e6)
 
     def _find_diverged(self, tails: list[Tail]) -> Tail | None:
-        """Return the end of this store's history, if it has requests that we lack."""
+        """Return our family's newest tail, if it has requests that the member lacks."""
         matcher = self._matcher
         if not any(map(matcher.has_diverged, tails)):
             return None
@@ -239,7 +244,8 @@ class StartCheck:
         known_own = (tail for tail in tails if matcher.relation(tail).is_own)
         family = next(known_own, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)
-        # If we have its last request, we lack only elections, which change no data.
+        # If we have that tail's last client request, we lack only elections and
+        # membership changes, which change no data.
         if request := newest.header.last_request:
             index, _ = request
             if request == self._backlog.last_request(index):
@@ -248,8 +254,8 @@ class StartCheck:
 
     def _explain(self, ahead: Tail) -> str:
         """Return the error message with which the member stops."""
-        # We certainly lack the revisions that are beyond both what we can have in
-        # common with the archive, and what that timeline has inherited.
+        # Name only revisions that we certainly lack. Leave out those that we may share
+        # with the timeline, and those that it inherited from before its start.
         first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"
@@ -258,7 +264,7 @@ class StartCheck:
         if first > last:
             missing = f"they end at revision {last}"
         accept = "start once with --force-new-cluster"
-        # With an external log, such as PostgreSQL, that flag is no choice of data.
+        # With an external log, such as PostgreSQL, that flag does not lift this check.
         if not self._feed.has_local_log:
             accept = "move that timeline's folder out of the archive"
         return (

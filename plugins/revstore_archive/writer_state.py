@@ -18,7 +18,7 @@ from revstore_archive.headers import BaseHeader
 from revstore_archive.times import now_us
 
 SIZES_MAX = 10_000
-"""Bounds ``WriterState.sizes`` while ``Maintenance`` takes none."""
+"""Bounds ``WriterState.sizes``, in case ``Maintenance`` does not drain it."""
 NO_HEAD = -1
 """In place of the head's number, for a span that has no head yet."""
 
@@ -46,7 +46,12 @@ class WriterState:
     tail: Tail
     """The span's last segment."""
     head: int = NO_HEAD
-    """The number in the span's ``head`` object. Only earlier segments are merged."""
+    """The number of a recent segment, as stored in the span's ``head`` object.
+
+    A merge deletes segments, so a deposed leader could upload one of their numbers
+    again. It notices that only if the head has reached the number. So only segments
+    before the head are merged.
+    """
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
     )
@@ -56,7 +61,7 @@ class WriterState:
     deposed_at: float = inf
     """The monotonic time at which the member was first seen not to lead, or ``inf``.
 
-    Its last upload is retried only for a while after that.
+    A deposed leader uploads once more. That is retried only for a while from this time.
     """
 
     # Written by ``BaseUploader``.
@@ -67,8 +72,10 @@ class WriterState:
     unchecked_since_us: int | None = None
     """The Unix time since which the span is not known to be restorable.
 
-    It is None if the last check of the base and its segments (``chain.py``) has passed.
-    Otherwise, the lag metric counts from this time, and a shutdown waits for a check.
+    ``SegmentUploader`` passes the first value to the constructor: usually the time of
+    the member's election. It is None while the last check of the base and its segments
+    (``chain.py``) has passed. Otherwise, the lag metric counts from this time, and a
+    shutdown waits for a check.
     """
     broken_base: BaseHeader | None = None
     """A base for which that check has failed. ``BaseUploader`` then takes a new one."""

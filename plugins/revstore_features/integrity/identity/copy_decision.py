@@ -5,23 +5,26 @@ was cloned for a test. Two things tell them apart. Peers connect only to the URL
 member list, which lead to the original. And a copy usually has other flags: another
 ``--initial-cluster-token`` (the *token*), and other peer URLs.
 
-So a starting member requests the status at its own URLs in the member list.
-``decide_copy`` uses the first row that matches:
+So a starting member sends a status request to its *listed URLs*, those that the member
+list has for it, and sees which process responds. ``decide_copy`` uses the first row
+that matches:
 
        finding                                                   the process is
     -  --------------------------------------------------------  --------------------
     1  a peer has connected to it                                the original
     2  it is the only member, and is listed with its own URLs    the original
-    3  it responds itself, and is no cloned machine (see below)  the original
-    4  any process with its IDs responds, or did so before       a copy
+    3  its request reaches itself, and it is no clone (below)    the original
+    4  another process with its IDs responds, or did so before   a copy
     5  it has --force-new-cluster, and none of the listed URLs   a copy
     6  both its token and its URLs have changed                  a copy
     7  otherwise                                                 presumed the original
 
-A clone of the original's whole machine may resolve the original's host name to itself,
-and so receive its own request. Such a process skips row 3, and is a copy by row 4, if
-it has a new token and there is a second sign: a peer is already connected to its member
-ID, or it has been found to be a copy before.
+In row 4, a running member ignores a responder that may itself be a copy (``copies``).
+
+A *clone* of the original's whole machine may resolve the original's host name to
+itself, and so receive its own request. A process that has peers counts as a clone if it
+has a new token and there is a second sign: a peer is already connected to its member
+ID, or it has been found to be a copy before. A clone is treated as a copy by row 4.
 
 ``copies`` gathers the findings and acts.
 """
@@ -44,14 +47,16 @@ class RecordedFlags(msgspec.Struct, frozen=True):
     token: str
     peer_urls: frozenset[str]
     is_copy: bool = False
-    """True if the original has responded since then, so that this is a copy."""
+    """True if row 4 has matched since then: the original responded, or this process
+    turned out to be a clone.
+    """
 
 
 DEFAULT_FLAGS = RecordedFlags(DEFAULT_TOKEN, frozenset({DEFAULT_PEER_URL}))
 
 
 class GivenFlags(NamedTuple):
-    """The flags of this start. One that has its default value is empty.
+    """The flags of this start. A field is empty if its flag is absent or the default.
 
     A member that has data needs no ``--initial-*`` flags, so an absent flag must not
     count as a change.
@@ -112,9 +117,10 @@ class CopyFindings(NamedTuple):
     is_alone: bool = False
     """The member list has no other member."""
     unlisted_urls_mean_copy: bool = False
-    """Turns on row 5. An open member sets it if it has ``--force-new-cluster``.
+    """Turns on row 5. ``copies`` sets it whenever there is ``--force-new-cluster``.
 
-    ``force_decision.runs_on_copy`` is more cautious, since the flag may be left over.
+    ``force_decision.runs_on_copy`` decides earlier whether to obey that flag, which may
+    be left over from a past start. It sets this only if the flag or the URLs are new.
     """
     has_dialed_peers: bool = False
     """This process has begun to connect to its peers."""
@@ -166,9 +172,9 @@ def decide_copy(found: CopyFindings) -> CopyVerdict:
         action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
         return CopyVerdict(action, as_original)
     if found.has_dialed_peers:
-        # It was presumed to be the original, and its connections displace the real
-        # one's. Exiting closes them. At its next start, it finds the evidence first,
-        # and waits.
+        # It was presumed to be the original (row 7), so the peers accept its
+        # connections in place of the original's. Exiting closes them. Its next start
+        # finds the evidence before it connects, and waits.
         return CopyVerdict(CopyAction.EXIT, record, reason)
     if found.is_alone:
         # A copy without peers is harmless. But while it is listed at the original's URLs,

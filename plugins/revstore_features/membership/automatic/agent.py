@@ -8,6 +8,7 @@ roster   a process's ``--initial-cluster``: the members that it is configured to
 founder  the roster's first name in alphabetical order; only it may create a cluster
 seat     an entry in the cluster's actual member list
 survey   one query to each known peer URL
+empty    said of a process that has no data, for example after losing its disk
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class MembershipAgent(Component):
         *,
         verifies_peers: bool = False,
     ) -> None:
-        """With ``verifies_peers``, every requester has shown a peer certificate.
+        """``verifies_peers`` means that the peer port demands a client certificate.
 
         ``_update_may_promote`` explains ``would_restore_alone``.
         """
@@ -70,8 +71,8 @@ class MembershipAgent(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         member = self._replica.cluster.member(self._replica.member_id)
-        # A member publishes its client URLs when it first serves. Later restarts need
-        # not wait for the cluster to grow.
+        # A new member waits until the voters are a majority of its roster. One that has
+        # served before need not. It is known by its client URLs, which it published.
         has_served = member is not None and bool(member.member_attributes.client_urls)
         return has_served or decision.may_begin_serving(self.describe())
 
@@ -114,8 +115,8 @@ class MembershipAgent(Component):
             return None
         own = self.describe()
         if self._changes.take_need_for_reports():
-            # A process was refused because no roster that we know has its URL. Another
-            # member's roster may have it, so fetch those for its next attempt.
+            # A process was refused a seat because no roster that we know has its URL.
+            # Fetch the other members' rosters, which may admit it at its next attempt.
             self._changes.set_member_reports(await self._ask_members(own))
         if self._find_duty(own) is Duty.PING_FOUNDER:
             await self._update_may_promote(own)
@@ -147,8 +148,9 @@ class MembershipAgent(Component):
             if report is None or report.cluster_id != own.cluster_id:
                 survey[url] = None
             elif report.rejects_sender:
-                # A peer normally says so when it refuses a Raft connection. But after a
-                # long absence, we may know none of the current members to connect to.
+                # This member has been removed. It normally learns that when a peer
+                # refuses its Raft connection. But after a long absence, it may know
+                # none of the current members, and so never connect to one.
                 self._replica.membership.removal.on_rejected(report.member_id)
         return survey
 
@@ -172,8 +174,8 @@ class MembershipAgent(Component):
         restores its archive as a new cluster, while B and C, if they are voters, go on
         as another.
 
-        A refuses that restore if the archive shows that it has peers. So B and C stay
-        learners until the archive does, and ``would_restore_alone`` returns False. For
+        A refuses that restore if the archive shows that it has peers. Until the archive
+        shows that, ``would_restore_alone`` returns True, and B and C stay learners. For
         a member with other flags than A's, ``would_restore_alone`` is None.
         """
         if self._would_restore_alone is not None:
@@ -185,7 +187,8 @@ class MembershipAgent(Component):
         """Query the disconnected members that could create a second cluster.
 
         A founder may come back empty, with an old roster that omits this member. It
-        would never ask us, so only our query shows it that the cluster exists.
+        would never ask us, and would create a cluster if all that it asks are empty.
+        But it also asks the sender of any query, and so learns that our cluster exists.
         """
         founder_urls = own.roster[decision.founder(own.roster)]
         is_founder = founder_urls == own.urls

@@ -16,11 +16,13 @@ from revstore_member.replica.settings import MemberSettings
 DONE_SURVEYS = 4
 """Consecutive surveys that must find nothing to remove.
 
-One is not enough. If we remove a process that is still joining, it asks for a new seat,
-and we must remove that too.
+One is not enough. If we remove a process that is still joining, it asks to be added
+again, and must be removed again.
 """
 ALL_EMPTY_SURVEYS = 2 * decision.EMPTY_SURVEYS
-"""Surveys after which empty members are not expected to create a cluster any more."""
+"""If this many surveys in a row find only *empty* members, which have no data, they are
+not expected to create a cluster any more.
+"""
 
 
 async def remove_surplus(
@@ -35,8 +37,8 @@ async def remove_surplus(
     Return the reason for giving up, or an empty string on success.
 
     If all members that respond are empty, they may be about to create the cluster. With
-    ``awaits_founding``, wait for that until the timeout. A caller that knows that their
-    flags rule it out passes False, to give up after ``ALL_EMPTY_SURVEYS``.
+    ``awaits_founding``, wait for that until the timeout. Pass False if their flags do
+    not let them create one; this then gives up after ``ALL_EMPTY_SURVEYS``.
     """
     poller = PeerPoller(settings, messenger, Query(settings.cluster_token))
     deadline = messenger.clock.now() + timeout_s

@@ -13,12 +13,13 @@ aside*, that is, moved to the subdirectory ``damaged``. There are two kinds of r
 
 A *backend copy* installs any peer's snapshot, and keeps the log (``backend_copy``). The
 log has the member's votes and acknowledgements, so the member may vote again at once. A
-*rebuild* starts the member with an empty log, which a leader refills (``rebuild``). That
-needs a quorum of the other members, so an intact log is never given up.
+*rebuild* starts the member with an empty log, which a leader refills (``rebuild``). The
+member cannot vote until then, so the others must form a quorum without it. A backend
+copy needs only one peer, so an intact log is never given up.
 
-No file moves unless there is room for the new data beside the old. Repairs are counted
-on disk, so their limit holds across restarts. All I/O goes through ``Files`` and
-``Host``, so the simulator runs this code too. See docs/design/repair.md.
+No file moves unless the new data will fit (``lack_of_room``). The number of recent
+repairs is limited, and is kept on disk across restarts. All I/O goes through ``Files``
+and ``Host``, so the simulator runs this code too. See docs/design/repair.md.
 """
 
 from __future__ import annotations
@@ -82,8 +83,12 @@ WAIT_TIMEOUTS = 15
 WAIT_MIN_S = 10.0
 """The wait for peers: this many election timeouts, but at least this time."""
 SETTLE_TIMEOUTS = 1.2
-"""The pause before a rebuild. A leader counts a stopped member as active for an election
-timeout, so it could otherwise report a quorum that it has just lost."""
+"""The pause before a rebuild, in election timeouts.
+
+A rebuild needs a leader that has a quorum without this member. But a leader counts any
+peer that has just stopped as active for one more election timeout. Without the pause,
+it could report a quorum that it has already lost.
+"""
 REPAIRS_PERIOD_S = 600.0
 """A repair counts as recent for this long."""
 READ_BYTES = 4 << 20
@@ -193,9 +198,10 @@ class Repair:
             return None
         applied, is_marked_outdated = self._read_backend()
         if is_marked_outdated or applied > wal.last_index():
-            # Row 3. The backend has applied entries that the log lacks, or an earlier run
-            # learned of such a loss from a leader, and marked the backend. That may be
-            # gone or unreadable at the next start, so keep the finding in a note.
+            # Row 3. The backend has applied entries that the log lacks. Or a leader
+            # told an earlier run that the log had lost entries, and that run put a mark
+            # in the backend. The backend may be gone or unreadable at the next start,
+            # so keep the finding in a note.
             try_note(self._files, OUTDATED, b"")
             return None
         return BackendCopy(wal, self._host.inbox, applied)
@@ -310,9 +316,10 @@ class Repair:
         if self._files.is_set_aside():
             return ""  # The files have moved, so there is no way but forward.
         own = self._files.sizes()
-        # A snapshot and a new backend each take ``size`` bytes. But only their growth
-        # over the old files counts: those are deleted if the new data needs their space
-        # (``repair_files.make_room``). A rebuild also needs room for a second log.
+        # The received snapshot and the new backend each take ``size`` bytes. The old
+        # snapshot and backend are deleted if their space is needed (``make_room`` in
+        # ``repair_files``), so only the growth counts. A rebuild also needs room for a
+        # second log.
         needs = Sizes(
             snapshot=max(size - own.snapshot, 0),
             backend=max(size - own.backend, 0),
@@ -380,7 +387,7 @@ class Repair:
                 "Start the other members, then this one again. To add it as a new "
                 f"member instead, move {data_dir} away"
             )
-        elif lacks_peers:  # Otherwise, this advice could split a working cluster.
+        elif lacks_peers:  # With a live leader, forcing would split the cluster.
             advice += (
                 ". If other members have the data, start them and then this one, "
                 "or start one of them with --force-new-cluster"

@@ -1,8 +1,9 @@
 """Detects a data directory that was copied while it was open.
 
-Such a copy may be missing writes, or fail later with an unrelated error. An open
-directory therefore holds a marker file that records its own inode and ctime. Copying
-changes both, whereas a crash changes neither.
+The files of such a copy are from different moments. It may be missing writes, or fail
+later with an unrelated error. An open directory therefore holds a marker file, whose
+text is that file's own inode and ctime. A crash leaves the marker behind too, but
+changes neither. Copying changes both.
 """
 
 from __future__ import annotations
