@@ -73,8 +73,8 @@ class Archiver(Listener):
         retention = Retention(options, stopwatch)
         self._maintenance = Maintenance(options, self._bases, retention, self._current)
         self._follower_check = FollowerCheck(options, feed, self._backlog)
-        # A step returns True if it has more to do at once. ``slowness`` multiplies the
-        # longest back-off, because a failed attempt of those two steps costs more.
+        # A step returns True if it has more to do at once. A failed base or check costs
+        # more than other attempts, so ``slowness`` multiplies their longest back-off.
         self.workers = {
             "segments": Worker("archive", self._step_segments),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
@@ -88,7 +88,7 @@ class Archiver(Listener):
             worker.start()
 
     def _on_takeover(self, state: WriterState, first: PendingBase | None) -> None:
-        """Wake the base uploader, and hand it the first base if there is a new one."""
+        """Wake the base uploader. If a new span begins, ``first`` is its first base."""
         if first is not None:
             self._bases.begin_span(state, first)
         self.workers["bases"].wake()
@@ -123,9 +123,10 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # Late entries were committed by another leader or an earlier process, and an
-        # empty batch stands for a snapshot. Either way, another process may have
-        # uploaded these revisions.
+        # If the archive has diverged, the report lists its revisions above
+        # ``shared_revision`` as missing here. That must exclude those that another
+        # process of this store may have uploaded: late entries, which we did not
+        # commit, and the contents of a snapshot, which arrives as an empty batch.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for dated in self._commit_times.with_saved_times(batch):
@@ -138,9 +139,10 @@ class Archiver(Listener):
     def _lag_s(self) -> float:
         """Return the age of the oldest change that is not known to be restorable.
 
-        On a follower, that is the change that it could not find in the archive. On a
-        leader, it is the oldest request that waits for its upload. But until a chain
-        check has passed, nothing is known to be restorable, so that wait is lag too.
+        On a follower, that is a change that its audit did not find in the archive. On a
+        leader, it is the oldest entry with client data that awaits its upload. Until a
+        chain check has passed, even uploads are not known to be restorable, so the wait
+        for that check counts too.
         """
         if self._feed.is_leader():
             segments = self._segments

@@ -75,12 +75,13 @@ def status_of(exc: BaseException) -> int:
 
 
 def is_taken(scheme: str, exc: BaseException) -> bool:
-    """Return whether an AlreadyExistsError means that the object exists.
+    """Return whether a create has failed because the object exists.
 
-    obstore raises it for every status 409, which has other meanings too.
+    ``exc`` is obstore's AlreadyExistsError. That alone is no proof: obstore also raises
+    it for every 409 (Conflict), whatever the cause.
     """
     if status_of(exc) != 409:
-        return True  # The usual response is 412, Precondition Failed.
+        return True  # Usually 412 (Precondition Failed), which is unambiguous.
     # On S3 and Google, a 409 only means a concurrent request. On Azure, it means that
     # the blob exists, unless the code is about the container.
     code = _AZURE_CODE.search(str(exc))

@@ -2,7 +2,8 @@
 
 One member of a cluster may have been started without ``--archive-key-file``. Nothing
 would fail when it becomes the leader, so the secrets would leak unnoticed. The archive
-has no setting for encryption, so the newest object that has a body decides.
+has no setting for encryption, so the check looks at its newest objects. Each has a
+plain header, and perhaps a *body* with data. The first body that is found decides.
 
 A *timeline* is one store's history, a *span* is a section of it, and a *deployment* is
 the installation that wrote it. ``__init__.py`` has all the terms.
@@ -22,7 +23,9 @@ from revstore_archive.segment_files import single
 
 
 def check_encryption(options: Options, newest: Tail) -> None:
-    """Check that this member may write after ``newest``, a timeline's last segment.
+    """Check that this member would not switch the archive to plaintext by accident.
+
+    ``newest`` is the last segment of the timeline that the member continues or follows.
 
     Raises:
         ConfigError: the archive is encrypted, and the member has no key.
@@ -67,5 +70,5 @@ def _newest_objects(archive: Archive, newest: Tail) -> Iterator[str]:
             for number in (span.last_number, span.last_number - 1):
                 yield f"{span.name}/{single(max(number, 0)).path}"
             for base in reversed(span.bases):
-                if not base.is_stand_in:  # That kind is made up, and has no parts.
+                if not base.is_stand_in:  # A stand-in exists only in memory.
                     yield f"{span.name}/parts/{base.id}/{numbered(0)}"

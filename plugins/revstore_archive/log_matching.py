@@ -9,7 +9,8 @@ directory has the same store IDs, and goes on to use the same indexes and terms 
 other requests. So a tail counts as the member's own only on one of two grounds:
 
 - The backlog has the same entries.
-- The member's record of its uploads has it (``upload_record.py``).
+- The tail is too old to compare with the backlog, but it is in the member's record of
+  its own uploads (``upload_record.py``).
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ class Relation(Enum):
     CONTIGUOUS = auto()
     """It is this member's, and the backlog has all entries after it."""
     GAP = auto()
-    """It is this member's, but cannot be continued: entries after it are no longer in
-    the backlog, or it is sealed, has another encryption key, or may restore to other
-    data.
+    """It is this member's, but cannot be continued. Either the backlog has dropped
+    entries after it, or a final segment has *sealed* it, or the member lacks its
+    encryption key, or a restore from it might not give this member's data.
     """
     DAMAGED = auto()
     """It is this member's, but its last segments are lost."""
@@ -89,7 +90,8 @@ class LogMatcher:
         body = self._body(tail)
         start_index = backlog.start_index
         if not backlog.continues(tail.header, body or NO_ENTRIES):
-            # Read ``start_index`` again: the backlog may just have dropped the entries.
+            # Either the entries differ, or the backlog no longer has them. Another
+            # thread may have dropped them just now, so read ``start_index`` again.
             if end.index > backlog.start_index:
                 return Relation.DIVERGED  # We have these entries, and they differ.
             # The tail is older than the backlog, so only our record can vouch for it.
@@ -104,8 +106,8 @@ class LogMatcher:
                 # Before the backlog's start, we have no entries to prove a difference.
                 is_in_backlog = base.position.index > start_index
                 return Relation.DIVERGED if is_in_backlog else Relation.UNKNOWN
-        # The span is ours. If a base's replay starts at segment 9, then 8 was written.
-        # So if the tail is 7, a segment is lost.
+        # The span is ours. A base names the first segment to replay on it. If that is
+        # number 9, then 8 was uploaded. So if the tail is 7, a segment is lost.
         has_lost_segments = any(base.first_segment > tail.number + 1 for base in bases)
         if has_lost_segments or not tail.is_intact:
             return Relation.DAMAGED
@@ -113,9 +115,9 @@ class LogMatcher:
         has_dropped_entries = end.index < start_index
         if has_other_key or has_dropped_entries or tail.header.is_sealed:
             return Relation.GAP
-        # The member's data has differed from the majority's, despite equal entries. If
-        # the operator keeps that data, a replay of this span would not reproduce it, so
-        # a new span with a new base is needed.
+        # An outvoted member has applied the same entries as the majority, with another
+        # result. The operator may have kept its data with --force-new-cluster. This
+        # span would restore to the majority's data, so a new span and base are needed.
         if self._uploads.was_outvoted:
             return Relation.GAP
         return Relation.CONTIGUOUS

@@ -9,11 +9,12 @@ StorageError.
 Invariants:
 
 1. Only the member's own timeline is touched, and only names that revstore writes.
-2. The base that stays has all its parts. It is before the cutoff both by the wall clock
-   and by ``Stopwatch``, so a clock that jumps ahead expires nothing early.
-3. A base's header is deleted before the objects that it needs. So an interrupted
-   deletion leaves nothing that looks restorable but is not, and a reader can tell it
-   from damage.
+2. Data is deleted only if it precedes a base that has all its parts, and is older than
+   the cutoff. A wall clock that jumps ahead would make every base seem old. So the base
+   must also be old by the ``Stopwatch``, which adds up the leaders' monotonic clocks.
+3. A base's header is deleted before the parts and segments that the base needs. So an
+   interrupted deletion leaves no base that is listed but cannot be restored. A reader
+   that cannot find a part knows that the base has expired if the header is gone too.
 """
 
 from __future__ import annotations
@@ -60,8 +61,9 @@ class Retention:
         kept_us = int(options.retention_s * 1e6)
         if not kept_us:
             return  # Everything is kept.
-        # The cutoff by each of the two clocks (invariant 2). The stopwatch may have
-        # overestimated a downtime by ``margin_us``, so keep that much more.
+        # The cutoff by each of the two clocks (invariant 2). For a downtime between
+        # two processes, the stopwatch has to trust the wall clock, up to ``margin_us``.
+        # So keep that much more.
         elapsed_cutoff_us = stopwatch.elapsed_us() - stopwatch.margin_us - kept_us
         cutoff_us = now_us() - kept_us
         has_new_base = newest is not self._applied_to
@@ -145,8 +147,8 @@ def _delete_before(archive: Archive, span: Span, kept: BaseHeader) -> None:
         return
     archive.bucket.delete(f"{name}/bases", older)
     first_needed = min(base.first_segment for base in span.bases if base.id >= kept.id)
-    # Keep one more. If nothing was written after the base, that one is the span's tail,
-    # which the next leader needs in order to continue.
+    # Keep the segment before those too. If nothing was written after the base, it is
+    # the span's last, which the next leader needs in order to continue the span.
     _delete_segments(archive, name, before=first_needed - 1)
     delete_unfinished(archive, name, before=kept.id)
 
@@ -160,7 +162,10 @@ def _delete_span(archive: Archive, span: str) -> None:
 
 
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
-    """Delete the segments below a number, and the marks (substitute heads) for them."""
+    """Delete the segments below a number, and the marks that point to them.
+
+    A *mark* takes the place of the span's head in a bucket that forbids overwrites.
+    """
     marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
     archive.bucket.delete(f"{span}/marks", marks)
     paths = sorted(p.path for p in list_segment_files(archive, span) if p.last < before)

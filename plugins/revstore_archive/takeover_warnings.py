@@ -19,7 +19,7 @@ class TakeoverWarnings:
     def __init__(self, url: str) -> None:
         self._url = url
         self.gaps = 0
-        """For ``revstore_archive_gaps_total``, which also counts conflicts."""
+        """For ``revstore_archive_gaps_total``. Other stores' writes count as well."""
 
     def gap(self, old: Tail, new: Tail) -> None:
         """Report that the entries between two segments were never uploaded."""
@@ -43,13 +43,16 @@ class TakeoverWarnings:
     def diverged(self, old: Tail, new: Tail, shared_revision: int) -> None:
         """Report a timeline with writes that this store lacks.
 
-        Either this store was forced to go on without them, or a copy has added them.
-        The two histories agree up to ``shared_revision`` at most.
+        Either an operator forced this store to go on without them, or a copy of it has
+        added them. The timeline's revisions above ``shared_revision`` are certainly not
+        this store's. Earlier ones may differ too.
         """
         first = shared_revision + 1
         last = old.header.end.revision
         missing = f"at least revisions {first} to {last}"
-        if first > last:  # The store has already used their numbers again.
+        # The range is empty if the writes made no revision, as with leases, or if this
+        # store has used the same revisions for other writes.
+        if first > last:
             missing = f"they end at revision {last}"
         self.gaps += 1
         LOG.warn(
@@ -71,7 +74,7 @@ class TakeoverWarnings:
         )
 
     def restored_too_early(self, description: str) -> None:
-        """Report that the original kept writing after this store was restored."""
+        """Report that this store was restored from one that then kept writing."""
         self.gaps += 1
         LOG.warn(description)
 
@@ -87,7 +90,7 @@ class TakeoverWarnings:
         )
 
     def other_store(self, other: Tail, new: Tail, *, is_counted: bool) -> None:
-        """Report an unrelated timeline; ``is_counted`` if ``gaps`` has it already."""
+        """Report an unrelated timeline; add it to ``gaps`` unless ``is_counted``."""
         if not is_counted:
             self.gaps += 1
         LOG.warn(

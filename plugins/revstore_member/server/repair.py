@@ -53,8 +53,8 @@ class Repairs:
         self._settings = setup.settings
         self._plugins = setup.plugins
         self._listeners = listeners
-        # The member may sync its log on the event loop, unless there is a metrics port:
-        # a stalled sync would silence its probes.
+        # The member may sync its log on the event loop, unless there is a metrics port.
+        # A stalled sync would keep the loop from answering health probes there.
         may_block = not setup.flags["listen-metrics-urls"]
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
         self._opener = Opener(setup, mode)
@@ -70,8 +70,9 @@ class Repairs:
             CorruptionError: the data cannot be repaired; the message says what to do.
             RevstoreError: see ``Opener.open``.
         """
-        # Look for a note on earlier damage, unless --auto-membership is about to join
-        # as a new member or to force a new cluster, either of which replaces a repair.
+        # An earlier process may have left a note about damage. Ignore it if
+        # --auto-membership is about to join as a new member or to force a new cluster.
+        # Either takes the place of a repair.
         if damage is None and not self._opener.handles_earlier_damage():
             damage = find_known_damage(self._files, self._settings)
         if damage is None:
@@ -84,10 +85,11 @@ class Repairs:
             phase = Repairing(damage, self.repair.count)
             async with serve_while_repairing(self._listeners, phase, self._setup):
                 # If the damage was known from the start, ``_open_intact`` has not run,
-                # so the backend has not been converted yet.
+                # so --convert-backend has not been applied yet.
                 await self._convert_backend()
                 ids = await self._replace_files(damage)
-                # Only a rebuild returns IDs, with which the member creates its new log.
+                # If the repair has set the log aside (a *rebuild*), it returns the
+                # member's IDs, with which ``open`` creates a new log.
                 joining = None if ids is None else RejoinInfo(*ids)
                 try:
                     node = await self._opener.open(joining)
@@ -123,7 +125,7 @@ class Repairs:
             canceled.set()  # Canceling this task does not stop the thread by itself.
 
     async def _replace_files(self, damage: Damage) -> Ids | None:
-        """Return the IDs for a new log, if the member needs one."""
+        """Repair the files. Return the IDs for a new log, if the member needs one."""
         peers = self._setup.peers
         consensus = self._plugins.find("consensus", self._settings.consensus.name)
         is_external = consensus.capabilities.external_log
@@ -156,7 +158,8 @@ class Repairs:
     async def _check_not_copy(self) -> str:
         """Return a reason against a repair if the directory is a running member's copy.
 
-        A repair connects under that member's ID, and would displace its connections.
+        A repair connects to the peers under that member's ID, and would displace the
+        original's connections. Return "" if no original is found.
         """
         contacts = read_contacts(self._settings.data_dir)
         if contacts is None:

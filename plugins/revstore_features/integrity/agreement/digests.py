@@ -6,8 +6,9 @@ A *digest* is a set of checksums of the state at one log index, with one number 
 of its rows' checksums.
 
 A digest can only be taken while its index is the applied one. Idle members are all at
-the same index. Busy ones never are, so they take a digest whenever they apply a
-*marker*: an entry that lists the alarms, which changes nothing in etcd or in any release.
+the same index. Busy ones are not, so each takes a digest whenever it applies a *marker*
+entry. A marker is a request to list the alarms. It changes nothing, so it is harmless
+on a member that does not know markers, such as one that runs etcd.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from revstore_member.state.requests import OnResponse
 FLUSH_WAIT_S = 3.0
 """How long a digest waits for a regular flush, which is cheaper than an extra one."""
 MARKER = rpc_pb2.AlarmRequest(action="GET", memberID=int.from_bytes(b"digest", "big"))
-"""The request in a marker. Its member ID tells it from a client's request."""
+"""The request in a marker. The made-up member ID distinguishes it from a client's."""
 MARKED_MAX = 64
 """Number of markers whose digests are kept for lagging peers."""
 UNFINISHED_MAX = 16
@@ -58,10 +59,12 @@ class Aspect(StrEnum):
 
 
 HARMLESS_ASPECTS = frozenset({Aspect.PASSWORDS})
-"""Reported, but never acted on. Before 3.5, each etcd member salted passwords itself."""
+"""Differences in these are only reported. In old versions of etcd, each member salted a
+password itself, so migrated members can have different hashes of the same one.
+"""
 
 Digest = dict[str, int]
-"""A number for each aspect that is known; empty if the member has passed the index."""
+"""A number for each known aspect; empty if the member has no digest for the index."""
 OnDigest = Callable[[Digest], None]
 
 encode_digest = encode_index = msgspec.json.encode
@@ -201,7 +204,8 @@ class Digests:
             schedule(partial(done, sums))
             return
         # Some changes are only in memory, and the running sums cover only the backend.
-        # The next flush fills in ``sums``, and subtracts the changes after our revision.
+        # So let the flush of these changes fill in ``sums``. It may also write later
+        # revisions, and subtracts those.
         store.layers.active.key_sums.append(sums)
         store.layers.active.dirty = True  # Otherwise, the flush might be skipped.
 

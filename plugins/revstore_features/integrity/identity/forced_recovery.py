@@ -1,12 +1,14 @@
 """Handles a peer's ``--force-new-cluster``, on a member that it has removed.
 
-That peer, the *survivor*, has continued alone under the same cluster ID. The removal is
-only in its own log, so this member must find out by asking. It requests its peers'
-status before it serves, and again whenever one *rejects* it, that is, refuses its
-connection because it was removed.
+A start with that flag is a *recovery*: the peer, now the *survivor*, removes all other
+members and continues alone under the same cluster ID. The removal is only in the
+survivor's log, so this member must find out by asking. It requests its peers' status
+before it serves, and again whenever a peer *rejects* it, that is, refuses its
+connection as that of a removed member.
 
-A rejection normally stops a member (``Removal``). But a survivor also rejects members
-that kept their quorum and served clients all along, and those must not stop.
+Rejections normally count toward stopping a member (``Removal``). But the removed
+members may have kept their quorum and served clients all along. That is a *split*, and
+stopping them would cause an outage. So a rejection's effect depends on its sender.
 ``classify_peer`` uses the first row that matches:
 
     the peer's status                 PeerKind         its rejections
@@ -75,9 +77,9 @@ def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> P
         return PeerKind.SURVIVOR
     if peer.lists(member_id):
         return PeerKind.MEMBER
-    # If we were connected, we were running when it dropped us. An ordinary removal
-    # would then reach our log too, so this may be a survivor that has no record.
-    # Otherwise, we may simply have been removed while we were down.
+    # If we were connected, we were running when the peer removed us. An ordinary
+    # removal would then reach our log too, so this may be a survivor that has no record
+    # of its recovery. Otherwise, we may simply have been removed while we were down.
     return PeerKind.SUSPECT if was_connected else PeerKind.FORMER_MEMBER
 
 
@@ -88,12 +90,13 @@ def had_majority(
 ) -> bool:
     """Return whether the removed members had a working quorum during a recovery.
 
-    ``majority_s`` is the time for which a member has had a leader. They had a quorum if
-    that exceeds the recovery's age for one of them: for example, an hour against 10
-    minutes. Each duration is measured on one machine, so the clocks need not agree.
+    ``majority_s`` is the time for which a member has had a leader, apart from brief
+    elections. If that is an hour for any removed member, and the recovery was 10
+    minutes ago, the quorum lasted through it. Each of the two durations is measured on
+    one machine, so the clocks need not agree.
 
-    They also had one if they have found that earlier, and saved the recovery's ID (its
-    ``unix_time``) in ``splits``.
+    A later outage resets ``majority_s``. So the members save a positive answer, by
+    adding the recovery's ID (its ``unix_time``) to ``splits``.
     """
     age_s = survivor.unix_time - recovery.unix_time
     # A negative age proves nothing: the survivor's clock has been set back.
@@ -121,8 +124,8 @@ class RecoveryCheck:
         self.has_asked = replica.settings.force_new_cluster
         """True after the first check. Until then, ``monitor`` keeps clients waiting.
 
-        A survivor skips it: the operator has chosen its data, whatever its former peers
-        say.
+        A member that itself has the flag skips that check: the operator has chosen its
+        data, whatever its former peers say.
         """
         self._ignored: dict[int, set[int]] = {}
         """By survivor, the members of its cluster. Their rejections do not count."""
@@ -144,7 +147,8 @@ class RecoveryCheck:
             if not replica.stopped:
                 self._handle_status(status, own, statuses)
         if not (replica.stopped or replica.installing):
-            # The responses also show whether our cluster's members know of all recoveries.
+            # Use the same responses to check that our cluster's members all have the
+            # same record of recoveries.
             sync_records(replica, statuses)
         responded = {status.member_id for status in statuses}
         # ``hearsay`` has the peers whose rejection our own log has not confirmed.
@@ -171,9 +175,9 @@ class RecoveryCheck:
             case PeerKind.MEMBER:
                 self._set_ignored(peer.member_id, set())
                 if peer.identity is not None:
-                    # Take over the time for which the peer has had a leader, since ours
-                    # begins at 0 in each process. After a rolling restart, all members
-                    # would otherwise seem to have been down during a recovery.
+                    # ``majority_s`` begins at 0 in each process. After a rolling
+                    # restart, ``had_majority`` would find that no member had a quorum
+                    # during a recovery. So adopt the peer's value if it is greater.
                     replica.leadership.inherit_majority(peer.identity.majority_s)
             case PeerKind.SUSPECT:
                 pass  # Keep the result of ``_verify_rejection``.
@@ -186,9 +190,9 @@ class RecoveryCheck:
         recovery = survivor.find_recovery_without(self._replica.member_id)
         assert recovery is not None
         assert survivor.identity is not None
-        # The members that have joined the survivor reject us too. Its list may still
-        # have the removed ones, until it has replayed its log, but those are on our
-        # side.
+        # The members that have joined the survivor reject us too, so ignore its whole
+        # member list. Until it has replayed its log, that list may still have the
+        # members that it removed. Those are in our cluster, so their rejections count.
         its_members = {member.id for member in survivor.members} - recovery.removed
         self._set_ignored(survivor.member_id, its_members)
         removed = [
@@ -241,7 +245,8 @@ class RecoveryCheck:
         replica = self._replica
 
         # The report says that both sides take writes, but we may just have lost our
-        # quorum. So report only after the write below, or else a read, has succeeded.
+        # quorum. So report only after a request that needs a quorum has succeeded: the
+        # write of the record, or a read if the split is recorded already.
         def on_confirmed(is_confirmed: bool) -> None:
             if is_confirmed:
                 self._report_split(survivor)

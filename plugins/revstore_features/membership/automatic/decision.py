@@ -8,8 +8,10 @@ seat     an entry in the cluster's actual member list
 survey   one query to each known peer URL; the response is a ``Report``
 own      as an argument, this process's own ``Report``
 empty    said of a process whose directory has no data, and no sign that it ever had any
-healthy  said of a member that has a leader, and is able to vote
-nonce    a random number in the reports of a process, until it runs as a member
+healthy  said of a member that has a leader and working storage, and that rule 5 does
+         not keep from voting; a learner can be healthy too
+nonce    a random number that a process reports until it runs as a member; it shows that
+         two surveys have reached the same process, with no restart in between
 
 A supervisor restarts a process with the same flags, even after it has lost its disk.
 With etcd's static bootstrap, an empty majority would then form a second cluster. Hence
@@ -19,11 +21,13 @@ these rules (docs/design/auto-membership.md):
 2. It does so only if every peer reports that it is empty. A silent one may have data.
 3. The peers include everyone that a peer names, and every sender of a query, because the
    founder's own roster may be out of date.
-4. The same processes must report that in consecutive surveys (``is_confirmed``).
-5. A member without a log takes its old seat, or else a new one as a learner. It may
-   have lost a log with which it voted and acknowledged entries. So it neither votes nor
-   acknowledges until the others have committed its new log's ID (``damage.rebuild``).
-6. A learner is promoted once it has caught up durably.
+4. The same processes must report being empty in consecutive surveys (``is_confirmed``).
+5. A process without a log takes the seat that has its URL, or else a new one as a
+   learner. It may have lost a log, and with it votes and acknowledgements that others
+   still rely on. So it acknowledges nothing until the others have committed an entry
+   with its new log's ID, and votes only once it has applied that (``damage.rebuild``).
+6. A learner is promoted only once it has caught up, and that progress is on its disk.
+   Otherwise, it would raise the quorum while rule 5 may still keep it from voting.
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it. A
    mere restart never shrinks the cluster.
@@ -99,7 +103,7 @@ class Duty(Enum):
     LEAVE = auto()
     GET_PROMOTED = auto()
     SURVEY = auto()
-    """Only survey the peers, which shows whether they have removed this member."""
+    """Only survey the peers, whose reports say if they have removed this member."""
 
 
 def founder(roster: Roster) -> str:
@@ -117,7 +121,7 @@ def find_leader(survey: Survey) -> Report | None:
 
 
 def has_leader(survey: Survey) -> bool:
-    """Return whether a peer has a leader, even if that one does not respond."""
+    """Return whether a peer has a leader, even if that leader does not respond."""
     return any(report.is_leader or report.is_healthy for report in _reports(survey))
 
 
@@ -254,11 +258,14 @@ def decide_duty(
 
     the member                    task
     ----------------------------  ---------------------
-    seems to have been removed    SURVEY
+    is removed, or is told so     SURVEY
     is not in its own roster      LEAVE (rule 8)
     is a learner                  GET_PROMOTED (rule 6)
     is healthy                    PING_FOUNDER (rule 3)
     otherwise                     SURVEY
+
+    A removed member stops once enough peers have confirmed its removal (``Removal``).
+    Its surveys collect those confirmations.
     """
     if is_removed:
         return Duty.SURVEY

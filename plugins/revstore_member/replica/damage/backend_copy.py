@@ -39,8 +39,8 @@ class BackendCopy:
         self._commit_index = max(log.hard_state.commit, log.snapshot.index, applied)
         """The highest index that this member knows to be committed.
 
-        The commit index in the log can lag behind ``applied``. If the peer's snapshot
-        is older too, the member would otherwise forget commits that it has already
+        ``finalize`` saves it. The log's commit index and the peer's snapshot may both
+        be behind ``applied``, and the member must not forget a commit that it has
         applied.
         """
         self._header: SnapshotHeader
@@ -64,9 +64,9 @@ class BackendCopy:
         codec = SnapshotCodec()
         message, header = codec.read_offer(offer)
         self._check_fits(header)
-        # The inbox may have a snapshot that ``adopt_inbox`` could not use. If the peers
-        # were lost, a salvage might still need it, so delete it only now that a peer
-        # offers a replacement.
+        # The inbox may have a snapshot that ``adopt_inbox`` could not use. If all peers
+        # were lost, a salvage of this directory might still need it. So delete it only
+        # now that a peer offers a replacement.
         self._inbox.clear()
         return codec.incoming(message, header, token=b"", inbox=self._inbox)
 
@@ -84,11 +84,11 @@ class BackendCopy:
             self._spool.commit()
         state = self.wal.recovery().hard_state
         header = self._header
-        # Raise the term to the snapshot's. This log, though intact, may be the recent
-        # replacement for a lost one (``rebuild``). Its member has then forgotten its
-        # term, and must not follow a leader from before the entry that published the new
-        # log's ID. If the snapshot contains that entry, the rebuild ends at once, and
-        # only our term keeps such leaders out.
+        # This log, though intact, may be the recent replacement for a lost one. The
+        # member has then forgotten its term, and could follow a deposed leader.
+        # ``rebuild`` prevents that, but only until the member has applied the entry
+        # that records the new log's ID. The snapshot may contain that entry. So raise
+        # our term to the snapshot's, which makes Raft itself reject older leaders.
         term = max(state.term, header.term)
         vote = state.vote if term == state.term else 0
         self.wal.append(HardState(term, vote, self._commit_index), [])

@@ -2,7 +2,8 @@
 
 A pass verifies every row of the backend, then the entries that the log retains. The
 first one starts when the member does. The scrub runs in short steps, within
-``scrub_rate_bytes`` and ``TIME_SHARE_MAX``. Rows are read off the loop.
+``scrub_rate_bytes`` and ``TIME_SHARE_MAX``. Rows are read on another thread, so that
+they do not block the member's event loop.
 """
 
 from __future__ import annotations
@@ -124,7 +125,8 @@ class Scrubber(Component):
     def run_pass(self) -> Steps[None]:
         """Verify everything once. Raises: StorageError.
 
-        After earlier damage, a starting server runs this itself, without the limits.
+        If damage was found before a restart, the server calls this directly at its
+        start, and takes the steps without pauses.
         """
         wal = self._wal
         with closing(Scrub(self._store.backend)) as scrub:
