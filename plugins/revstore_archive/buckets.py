@@ -93,17 +93,19 @@ class Bucket(ABC):
         """Raise ConfigError if this process cannot make requests."""
 
     def verified_folders(self) -> list[str]:
-        """Return the top folders, from a listing that is verified to work. It may write.
+        """Return the top folders, from a listing that is verified to work.
 
-        A proxy's error page can pass for an empty listing. So use this where an empty
-        result would be taken for an empty archive.
+        A proxy's error page can pass for an empty listing. So a cloud bucket writes a
+        probe object if it sees none, and checks that the listing has it. Use this where
+        an empty result would be taken for an empty archive.
         """
         return self.folders("")
 
     def is_absent(self) -> bool:
-        """Return whether the location does not exist, although it lists as empty.
+        """Return whether the location is known not to exist.
 
-        That suggests a typo or a missing mount, so an empty member refuses to start.
+        A missing directory lists as empty, like a new archive, but suggests a typo or a
+        missing mount. ``--restore-if-empty`` then refuses to start an empty store.
         """
         return False
 
@@ -118,10 +120,10 @@ def stat_by_pages(
     wanted = deque(sorted(paths))
     found = {}
     while wanted:
-        # Without its last character, the first path sorts just before itself.
+        # The page excludes the name that it starts after, so pass a slightly lower one.
         page = page_after(wanted[0][:-1])
-        # A path up to ``settled`` is either in the page, or missing. A full page settles
-        # at least the first path, so that the loop ends.
+        # A path up to ``settled`` is either in the page, or missing. So that the loop
+        # ends, the first path counts as missing even if a full page ends before it.
         is_last_page = len(page) < PAGE_NAMES
         settled = wanted[-1] if is_last_page else max(wanted[0], *page)
         while wanted and wanted[0] <= settled:
@@ -167,11 +169,12 @@ class DirectoryBucket(Bucket):
         return True
 
     def _make_folders(self, name: str) -> None:
-        """Create an object's folders, but never a timeline's for a second time.
+        """Create an object's folders, but the top one (its timeline) only once.
 
-        A volume can be mounted over the directory at any moment. An upload that is under
-        way must then fail. Otherwise it would leave a fragment of its timeline in the
-        archive that has appeared, where a restore would take it for the newest data.
+        A volume can be mounted over the directory at any moment, and hide the timeline
+        that we are writing to. If we created its folder again, the volume's archive
+        would get a fragment of that timeline, and a restore would take the fragment for
+        the newest data. So the upload fails instead.
         """
         timeline, *subfolders = name.rpartition("/")[0].split("/")
         folder = self._root / timeline

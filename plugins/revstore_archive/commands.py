@@ -118,10 +118,11 @@ def _cells(moment: Moment) -> tuple[int, str]:
 def _gaps(ranges: list[Range]) -> Iterator[str]:
     """Yield a line for each period between two ranges of one store."""
     for before, after in pairwise(ranges):
-        # A gap usually lies within a timeline. But if the leader changes during a long
-        # outage, the new one may not recognize the timeline, and starts another in the
-        # same family. A restored store does that too, without a gap. The log index
-        # tells them apart: it goes on in the first case, and starts again in the second.
+        # A gap usually lies within a timeline. But a leader that is elected during a
+        # long outage of the bucket may not recognize the timeline. It starts another in
+        # the same family (the timelines that form one history). A restored store also
+        # starts one in its family, and that is no gap. The log index tells the cases
+        # apart: it goes on under a new leader, and starts again after a restore.
         is_same_family = before.family and before.family == after.family
         has_log_gone_on = after.first.position.index > before.last.position.index
         is_same_store = is_same_family and has_log_gone_on
@@ -175,7 +176,8 @@ def verify(
 
 def _needs_base(span: Span, spans: list[Span]) -> bool:
     """Return whether it is an error that a span has no base backup of its own."""
-    # It can be restored without one, from the state that its store began with.
+    # A stand-in base means that a restore can rebuild the state that the store began
+    # with, and so needs no backup.
     if any(base.is_stand_in for base in span.bases):
         return False
     # If another span follows, this one was abandoned before its base was complete, and

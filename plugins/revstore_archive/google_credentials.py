@@ -47,7 +47,7 @@ class GoogleTokens:
         """The HTTP status of the token service's last response."""
         try:
             with warnings.catch_warnings():
-                # It warns against files from strangers, but this one is the operator's.
+                # google-auth warns against untrusted files, but this is the operator's.
                 warnings.simplefilter("ignore", DeprecationWarning)
                 # Given the scopes, this call would ask Google for the project's ID. So
                 # they are added afterwards.
@@ -83,7 +83,7 @@ class GoogleTokens:
             raise StorageError(text) from None
 
     def _request(self, *arguments: Any, **options: Any) -> Any:
-        """Send a request for google-auth, and note the status, which it hides."""
+        """Send google-auth's request, and note the status, which its errors lack."""
         send = self._auth.transport.requests.Request()
         response = send(*arguments, **options | {"timeout": TIMEOUT_S})
         self._status = response.status

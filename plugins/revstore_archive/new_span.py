@@ -50,9 +50,9 @@ class SpanStarter:
         self._startup: PendingBase | None = open_base(feed)
         """The *startup backup*: the state before this process took any write.
 
-        Clients can write while the leader is still reading the bucket. A base that was
-        opened after that could not restore the moments before those writes; this one
-        can.
+        Clients can write while the leader is still searching the bucket for its span. A
+        restore cannot go back beyond a span's first base. So if that base were opened
+        after the search, the states before those writes could not be restored.
         """
 
     def close_startup_backup(self) -> None:
@@ -63,8 +63,8 @@ class SpanStarter:
     def seal(self, tail: Tail) -> bool:
         """Close a span with an empty segment; return False if another writer was faster.
 
-        That takes the next number, so a copy of the store can no longer extend the
-        span.
+        A process on a copy of the store's disk could otherwise extend the span. The
+        seal takes the next segment number, so that process's upload fails.
         """
         header = tail.header
         seal = replace(header, first_index=header.end.index + 1, is_sealed=True)
@@ -110,15 +110,16 @@ class SpanStarter:
         elapsed_us = self._stopwatch.elapsed_us()
         steps: tuple[ClockStep, ...] = ()
         if previous is not None:
-            # Carry on the timeline's list of clock steps, with any during the gap.
+            # Each header lists the times that the clock was set back (*steps*). Keep
+            # that list, and add to it if the clock went back since ``previous``.
             _, steps = order_times(previous, end.index, [backup.time_us], elapsed_us)
         else:
             is_first_state = backup is self._startup and self._feed.is_new
             if is_first_state:
                 origin = _origin_of_new_store(origin, end.revision)
             origin = replace(origin, first_revision=end.revision)
-        # ``origin.revision`` is the revision that the timeline inherits. A restore has
-        # set it already; otherwise, the timeline's own writes begin here.
+        # ``origin.revision`` is the last revision that the timeline inherits rather
+        # than writes. Unless a restore or an earlier span has set it, it is the base's.
         if not origin.revision:
             origin = replace(origin, revision=end.revision)
         header = SegmentHeader(
@@ -150,17 +151,19 @@ class SpanStarter:
 def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     """Record that a timeline starts just as its store was created or restored.
 
-    ``revision`` is the store's first. This sets the parent's ``is_start`` or
-    ``bumped_to``. Either allows a stand-in base: a reader may rebuild the parent, and
-    replay this timeline on it.
+    The *parent* is the state that the store was restored to, or an empty store, and
+    ``revision`` is the store's first. No write lies between the parent and this
+    timeline. So until the first base is uploaded, a reader can rebuild the parent and
+    replay the timeline on it (a *stand-in base*). The reader does so only if the parent
+    has ``is_start`` or ``bumped_to`` set.
     """
     parent = origin.parent
     if parent and parent.revision == revision:
         return replace(origin, parent=replace(parent, is_start=True))
-    # The store starts above its parent, so the restore has jumped, and a reader must do
-    # the same. But a reader repeats a restore's changes only if ``drops_nospace`` is
-    # set. An older release's restore did not set it, so its timeline gets no stand-in
-    # base.
+    # With a parent at another revision, the restore has raised the revision (a *jump*),
+    # and a reader must do the same. But a reader repeats a restore's changes, the jump
+    # included, only if ``drops_nospace`` is set. An older release's restore did not set
+    # it, so that timeline gets no stand-in base.
     if parent and parent.drops_nospace:
         parent = replace(parent, bumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

@@ -9,8 +9,10 @@ There is no lock on the bucket, although two members can both believe that they 
 These invariants make that safe:
 
 1. A segment is named by its number, and created with a conditional write. So one of two
-   writers fails, and reads the tail again. Merging deletes segments, which frees their
-   names, but only below the head. So a writer also checks the head after each upload.
+   writers fails, and reads the tail again. But old segments are merged into larger
+   files and deleted, so a stale writer can find a used number free. Only segments below
+   the head are merged. So a writer reads the head after each upload, and treats it as a
+   conflict if the head has already reached the new segment's number.
 2. Only committed entries are uploaded, so a deposed leader's segments are correct too.
 3. A follower writes nothing, except for its last upload after losing the leadership.
 """
@@ -60,7 +62,9 @@ after this time.
 DEPOSED_RETRY_S = 30.0
 """The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
-"""From this attempt on, a takeover that finds no span raises ConflictError."""
+"""A *takeover*, the search for the span, is repeated at once if the archive or the
+member changes meanwhile. From this attempt on, ConflictError is raised instead.
+"""
 
 
 class SegmentUploader:
@@ -101,14 +105,15 @@ class SegmentUploader:
         """The Unix time since which the archive is not known to be restorable.
 
         The metric ``revstore_archive_lag_seconds`` counts from it, so that it also grows
-        for a leader whose takeover keeps failing. A writer has its own, in its state.
+        for a leader whose takeover keeps failing. While this member is the writer,
+        ``WriterState.unchecked_since_us`` applies instead.
         """
         self.last_upload_us = 0
         """The Unix time of the last upload, for the metrics."""
         self._started_at = native.monotonic()
         self._uploaded_at = -inf
         self._takeovers = 0
-        """The attempts since the last successful one."""
+        """The number of takeovers attempted since the last successful one."""
         self._marked: Tail | None = None
         """The last tail that got a *mark*, the substitute for a head in a bucket that
         forbids overwriting; see ``_write_head``.
@@ -128,8 +133,8 @@ class SegmentUploader:
             self._starter.close_startup_backup()
         # "Outvoted" means that our data differs from the majority's, although we have
         # applied the same entries. A restore from this span would give theirs. If an
-        # operator keeps ours with --force-new-cluster, we need a new span. That happens
-        # after a restart, so record the fact on disk.
+        # operator keeps ours with --force-new-cluster, we need a new span. That flag
+        # takes a restart, so record on disk that we were outvoted.
         if feed.is_outvoted():
             self.uploads.set_outvoted()
         # Damaged data must not reach the archive, which may be the only good copy.
@@ -202,8 +207,9 @@ class SegmentUploader:
         continues_span = first_base is None
         if continues_span:
             # While the archive's volume is not mounted, uploads go to the empty mount
-            # point. The backlog then keeps those entries, to upload them a second time.
-            # We are on the real span now, so it can stop keeping them.
+            # point. The backlog keeps those entries (``keep_after``), to upload them
+            # again once the volume is back. We have found an existing span, so normal
+            # trimming can resume.
             self._backlog.keep_after = None
         state = self.writer_state
         # A conflict can turn out to be our own upload, whose response was lost. The
@@ -261,7 +267,8 @@ class SegmentUploader:
         # archive must show a second member even if the store is idle.
         if self._feed.has_peers() != header.is_from_cluster:
             return True
-        # Older headers name no deployment, so a restore has to guess whose they are.
+        # An older release's header does not name the deployment (the installation) that
+        # wrote it, so a restore would have to guess.
         return header.deployment is None
 
     def _segments_after_head(self, state: WriterState) -> int:
@@ -286,8 +293,8 @@ class SegmentUploader:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
                 )
-            # Without a head, nothing would reveal a loss of the newest segments. A mark
-            # has the same number, under a new name each time.
+            # Without a head, nothing would reveal a loss of the newest segments. So
+            # write a mark: it holds the number too, but has a new name each time.
             catalog.write_mark(self._archive, span, number)
             self._marked = state.tail
 
@@ -308,7 +315,8 @@ class SegmentUploader:
     def _upload(self, state: WriterState) -> bool:
         """Try to upload the next segment; return False if no entries wait.
 
-        True does not mean success: after a conflict or an overflow, a takeover is due.
+        True does not mean success. It is also returned after a conflict, or if the
+        backlog has dropped entries that we need. A takeover is then due.
         """
         tail = state.tail
         now = native.monotonic()
@@ -367,10 +375,10 @@ class SegmentUploader:
         if not archive.write(name, tail.header, body):
             return False
         self.last_upload_us = now_us()
-        # A successor may have written this number long ago, and then merged and deleted
-        # it. The head shows that. If the head cannot be read, assume the best, so that
-        # uploads go on. The next base backup repeats this check, and does not ignore
-        # errors.
+        # A later leader may have written this segment long ago, and then merged and
+        # deleted it. The head is then at or beyond its number. If the head cannot be
+        # read, assume that it is not, so that uploads go on. The next base backup
+        # repeats this check, and does not ignore errors.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
@@ -379,10 +387,11 @@ class SegmentUploader:
 def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
     """Return the offsets for ``SegmentBody.late``, without those that need no warning.
 
-    A *late* entry may have been committed before its recorded time. A restore to a time
-    that stops just before it may therefore lack a change, and warns. An empty entry
-    changes nothing, so it matters only if a late request may follow it. With
-    ``-`` for an empty entry, ``x`` for a request, and brackets around the late ones::
+    A *late* entry was committed by another leader or an earlier process, perhaps long
+    before its recorded time. A restore to a time warns if it stops just before a late
+    entry, because it may lack a change. An empty entry changes nothing, so it is kept
+    only if the next entry is kept, or is in the next segment. With ``-`` for an empty
+    entry, ``x`` for a request, and brackets around the late ones::
 
         [- x -] x    keeps offsets 0 and 1, but not 2
     """

@@ -2,16 +2,17 @@
 
 A leader may continue a *span*, a series of uploaded *segments* of log entries, only if
 the last segment is part of its own history. Normally it compares the entries
-(``log_matching.py``). After a long outage it no longer has them, and this record
-answers instead, much as ``archive_status`` does in PostgreSQL.
+(``log_matching.py``). After a long outage of the bucket, it no longer has the entries,
+and checks this record instead. PostgreSQL's ``archive_status`` is similar.
 
 A copy of the data directory has the record too, but only for the segments from before
 the copy, which are its history as well.
 
-If an update is lost, the member fails to recognize a segment of its own, and at worst
-starts a new timeline. So the file is not synced, and errors are ignored. The exception
-is ``was_outvoted``: without it, the member would continue a span that restores to other
-data. While it is set, the file is synced, and a failed write is repeated.
+If an update of the file is lost, the member fails to recognize a segment of its own,
+and at worst starts a new timeline. So the file is not synced, and errors are ignored.
+The exception is ``was_outvoted``. If that were lost, the member would continue a span
+whose restore gives other data than its own. So while it is set, the file is synced, and
+a failed write is repeated.
 """
 
 from __future__ import annotations
@@ -140,7 +141,8 @@ class UploadRecord:
             attempts=(),
             # The store has a timeline now, and each of its segments has the origin.
             restored_from=None,
-            # While this is set, no span is continued, so ``span`` is a new one.
+            # A member that was outvoted continues no span. So if it was, ``span`` is
+            # new, and its base backup has this member's data.
             was_outvoted=False,
         )
         self._save(record)
@@ -179,5 +181,9 @@ def _write(path: Path, data: bytes, *, sync: bool) -> None:
 
 
 def _fingerprint(span: str, header: SegmentHeader) -> str:
-    """Identify a segment. A diverged copy's segment differs in its last request ID."""
+    """Identify a segment.
+
+    A copy of the store can reach the same index and term with other writes. The unique
+    ID of the last request tells its segment from ours.
+    """
     return msgspec.json.encode((span, header.end, header.last_request)).decode()

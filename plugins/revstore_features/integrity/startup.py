@@ -31,7 +31,11 @@ class ForceCheck(Preparation):
         self._record: ForceRecord | None = None
 
     async def prepare(self, opening: Opening) -> Opening:
-        """Raises: ConfigError if a new flag would split a working cluster."""
+        """Drop ``--force-new-cluster`` from the settings if it must not take effect.
+
+        The flag is *new* if the last start did not have it, and otherwise a leftover.
+        Raises: ConfigError if a new flag would split a working cluster.
+        """
         self._record = None
         if opening.is_force_chosen:
             return opening  # --force-new-cluster-once has already asked the peers.
@@ -39,8 +43,9 @@ class ForceCheck(Preparation):
         record = self._record = ForceRecord.of(settings)
         if settings.force_new_cluster and not await self._may_force(settings, record):
             settings = replace(settings, force_new_cluster=False)
-        # Only a flag that was added for this start is an operator's choice of this data,
-        # which overrides later writes in the archive.
+        # A member normally refuses to start if its archive has writes that it lacks. A
+        # new flag shows that the operator has chosen this data anyway; a leftover does
+        # not.
         return replace(opening, settings=settings, is_force_chosen=record.is_new)
 
     def on_opened(self) -> None:
@@ -66,7 +71,8 @@ def make_checks(
 ) -> list[Component]:
     """Return the checks that apply to a member.
 
-    One that ``can_rejoin`` has ``--auto-membership``, and so joins again by itself.
+    ``can_rejoin`` is True with ``--auto-membership``, where a member that has been
+    removed joins again by itself.
     """
     files = RepairFiles.of(replica.settings)
     digest_check = DigestCheck(replica, files)

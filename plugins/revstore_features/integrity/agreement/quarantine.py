@@ -8,13 +8,15 @@ majority can be wrong.
 
 Invariants:
 
-1. A member enters quarantine only if a majority of the voters agree on an aspect, and it
-   has another value. So each aspect takes at most a minority out of service. Several
-   aspects can add up to more, if each has other members that differ.
+1. A member enters quarantine only if a majority of the voters agree on an aspect, and
+   the member has another value. So one aspect takes at most a minority of the voters
+   out of service. Several aspects can take out a majority: of three members, one may
+   differ in its keys, and another in its leases.
 2. The member goes on voting in elections and storing entries, because its log is not
    in doubt. A needless quarantine therefore does not weaken Raft's quorum.
-3. The quarantine lasts across restarts, until a majority has this member's value.
-   Peers that are down neither cause nor end it.
+3. The quarantine lasts across restarts, until a majority has this member's value in
+   each aspect that differed, or no other member is left. Peers that are down neither
+   cause nor end it.
 """
 
 from __future__ import annotations
@@ -79,7 +81,8 @@ class Quarantine:
         """With an external log (PostgreSQL), send each follower its verdict.
 
         Such followers reach only the leader, so they cannot find the majority by
-        themselves. The leader calls this to tell them whether they are in it.
+        themselves. The leader calls this. A *verdict* says, for each aspect that has a
+        majority, whether the follower is part of it.
         """
         for peer in peers:
             body = msgspec.json.encode(differences.in_majority(peer))
@@ -99,7 +102,7 @@ class Quarantine:
         respond(b"")
 
     def _adopt(self, in_majority: InMajority) -> None:
-        """Update the aspects that have a result, and keep the others (invariant 3)."""
+        """Apply a verdict. An aspect that it omits keeps its state (invariant 3)."""
         agreeing = {aspect for aspect, is_in in in_majority.items() if is_in}
         differing = in_majority.keys() - agreeing
         self._set((self._aspects - agreeing) | differing)
@@ -113,7 +116,7 @@ class Quarantine:
         self._announce()
 
     def _announce(self) -> None:
-        """Log the state, and put it into effect: a mismatch stops the replica's service."""
+        """Stop or resume the replica's service to match ``_aspects``, and log it."""
         replica = self._replica
         if not self._aspects:
             LOG.warn("a majority has this member's data, so it serves again")

@@ -51,7 +51,8 @@ def opening_settings(
     """Return the settings to open the member with.
 
     ``outcome`` is the result of ``Newcomer.run``, or None for a member that has data.
-    The settings never bootstrap all of ``--initial-cluster`` at once, as etcd would.
+    Unlike in etcd, a new cluster starts with one member, and the others in
+    ``--initial-cluster`` join it.
     """
     if not isinstance(outcome, Found):
         # A member that joins has no data to force a new cluster with.
@@ -60,8 +61,9 @@ def opening_settings(
             initial_cluster_state="existing",
             force_new_cluster=settings.force_new_cluster and outcome is None,
         )
-    # The IDs derive from the token. Make them unique, or a leftover volume of an earlier
-    # cluster with the same flags would be accepted as a member.
+    # The cluster and member IDs derive from the token, so add a random number to it.
+    # Otherwise, a leftover volume of an earlier cluster with the same flags would have
+    # the same IDs, and be accepted as a member.
     return replace(
         settings,
         initial_cluster={settings.name: own_urls(settings)},
@@ -77,8 +79,8 @@ class Newcomer(PeerHandler):
     ) -> None:
         """``nonce`` is a random number other than 0, which identifies this process."""
         self._files = files
-        # --force-new-cluster does not prevent founding: if all members are empty, there
-        # is no data to force, so the flag is only a leftover.
+        # To *found* is to create the cluster. --force-new-cluster does not prevent it:
+        # if all members are empty, there is no data to keep, so the flag is a leftover.
         self._may_found = settings.initial_cluster_state == "new"
         # A cluster is created only if all processes report ``is_empty``. So do not
         # report that if the directory once had a member, whose cluster exists.
@@ -96,7 +98,7 @@ class Newcomer(PeerHandler):
         self._poller = PeerPoller(settings, messenger, query)
 
     def on_question(self, question: bytes) -> bytes:
-        """Respond to a peer's query, and include that peer in the next survey."""
+        """Respond to a peer's query, and include that peer in later surveys."""
         query = decode(question, Query)
         if query is None or query.token != self._own.token:
             return b""
@@ -126,8 +128,9 @@ class Newcomer(PeerHandler):
         if files.is_set_aside() or not files.lacks_member():
             files.set_aside(keep_log=False)
             LOG.warn("moved the former member's files to the subdirectory 'damaged'")
-        # Delete the notes last. If a crash left the old log without ``removed.json``,
-        # the next start would open it as that of a current member.
+        # Delete these files only after the log has moved. Otherwise, a crash could
+        # leave a removed member's log without ``removed.json``, and the next start
+        # would open it as a current member's.
         for note in (layout.CONTACTS, layout.REMOVED):
             if files.read_note(note) is not None:
                 files.write_note(note, None)

@@ -4,17 +4,21 @@ With its log, a member loses its term, its vote and the entries that it acknowle
 Others may still rely on those promises, so etcd requires a new member ID. Here the member
 keeps its ID, and starts with an empty *replacement log* (a *rebuild*).
 
-Peers ignore the votes of a log whose ID they do not expect (``log_ids``). A replacement
-log is exempt, because a lagging peer may not know its ID. Instead, its member asks the
-leader to commit the *fence*, an entry that *publishes* the new ID in the member list
-(``rebuild_service``), and follows these rules:
+Each log has an ID, which its member *publishes*: a log entry records it in the member
+list. Peers ignore votes that carry another ID than the published one (``log_ids``). But
+they accept any ID that is marked as a replacement's, because a lagging peer may not
+know the new ID yet. So the member must hold back by itself. It asks the leader to
+commit the *fence*, the entry that publishes the new ID (``rebuild_service``), and
+follows these rules:
 
-1. Until the fence is committed, the member acknowledges nothing. The fence is therefore
-   on a quorum of other members, and those reject any leader or candidate that lacks it.
-   So a candidate that has counted a vote of the lost log can no longer win with it.
-2. From then on, it only follows leaders from the term of the fence or a later one.
-3. It neither votes nor campaigns until it has applied the fence, and with it every
-   entry that it acknowledged before.
+1. Until the leader confirms that the fence is committed, the member acknowledges
+   nothing. The fence is therefore on a quorum of other members, and every quorum
+   includes one of them. That one rejects a leader from an earlier term, and a candidate
+   that lacks the fence. So no forgotten vote or acknowledgement can complete a quorum.
+2. From then on, it ignores leaders from terms before that of the confirmation. Their
+   entries would mix with those that the current leader believes it has.
+3. It neither votes nor campaigns until it has applied the fence. Every committed entry
+   that it once acknowledged precedes the fence, so its log is then complete again.
 
 A restart needs no extra state: the ID shows that a log is a replacement, and the member
 list shows whether it has been published. docs/design/repair.md has the full argument.
@@ -114,8 +118,8 @@ class Rebuild:
         self._fence_index: int | None = None if self.active else 0
         """An index at or after the fence; None until a leader has confirmed the fence.
 
-        It is 0 if this process had no fence to wait for. ``tick`` then publishes the ID
-        again as soon as it is overwritten.
+        It is 0 if this process started with no rebuild to finish. If a delayed entry
+        then publishes the old log's ID, ``tick`` publishes the new one again at once.
         """
         self._is_calling = False
         """True while a request for the fence is pending, or pauses after a failure."""
@@ -140,14 +144,17 @@ class Rebuild:
             not an append, heartbeat or snapshot        drop (rule 3)
             any, before the fence is confirmed          drop, and ask (rule 1)
             a heartbeat that commits beyond our log     drop, and ask again
-            from a term before the fence's              drop (rule 2)
+            from a term before the confirmation's       drop (rule 2)
             otherwise                                   pass on
+
+        To *ask* is to request the fence from the message's sender.
         """
         if message.type not in REPLICATION_TYPES:
             return False  # Rule 3.
         # A heartbeat commits only entries that the leader believes we have. If we lack
-        # them, it counts an acknowledgement from the lost log, and would never send
-        # them. Asking for the fence again makes it forget that acknowledgement.
+        # them, the leader has counted a delayed acknowledgement from the lost log, and
+        # would never send them. Each time it confirms the fence, it forgets what we
+        # have acknowledged, so ask again.
         is_too_far = (
             message.type is MessageType.HEARTBEAT
             and message.commit > self._consensus.status().last_index
@@ -165,9 +172,9 @@ class Rebuild:
             if self.active:
                 self.active = False
                 self._end_index = self._progress.applied
-                # ``is_durable`` waits for a sync, and this write gives even an idle store
-                # something to sync. It also clears the backend's mark that the log has
-                # lost entries, if there is one, which would fail the next start.
+                # The backend may have a mark that the log has lost entries, which would
+                # fail the next start. Clear it even if it is absent: ``is_durable``
+                # waits for a sync, and an idle store needs a write to sync.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)
@@ -187,7 +194,8 @@ class Rebuild:
     def clear_alarm(self) -> None:
         """Clear this member's CORRUPT alarm. A server calls this after any repair.
 
-        A repair that keeps the log has no fence, at which the leader would clear it.
+        In a rebuild, the leader clears the alarm before it confirms the fence. A repair
+        that keeps the log has no fence, so the member must do it.
         """
         if disarm := make_disarm_request(self._alarms, self._member_id):
             self._proposer.propose_internal(Tag.ALARM, disarm, lambda result: None)

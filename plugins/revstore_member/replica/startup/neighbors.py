@@ -26,8 +26,9 @@ DEFAULT_SUFFIXES = (".etcd", ".revstore")
 INNER_FILES = ("snap/db", "manifest.spare", "directory.id", "*.wal")
 """Files that a data directory has only in ``member`` or below, and never at its top.
 
-If ``--data-dir`` has one, it is a part of a store, such as ``member/wal``. That store's
-top can be out of sight, for example because only this part is mounted.
+If ``--data-dir`` has such a file, it points into a store, for example at
+``member/wal``. The parent directories need not show that: perhaps only this part is
+mounted.
 """
 
 
@@ -61,7 +62,7 @@ def check_no_store_nearby(settings: MemberSettings) -> None:
 def nested_stores(path: Path) -> list[Path]:
     """Return the stores that contain a directory, or lie directly in it.
 
-    This is for a mere warning, since a program may nest embedded stores on purpose.
+    The caller only warns, since a program may nest embedded stores on purpose.
     """
     return list(filter(_is_store, (*path.parents, *_children(path))))
 
