@@ -5,8 +5,9 @@ The store's revision is known only at the end of a batch.
 
 The leader uploads the entries from here, in objects called *segments*, and then drops
 them. Followers hold them too, so that a new leader can continue where the old one
-stopped. It first compares them with the last segment, because a copy of the store may
-have written that one (``Backlog.continues``).
+stopped. But the last segment may be from a process that runs on a copy of the store's
+disk, and has taken other writes. Appending to it would mix two histories, so the new
+leader first compares that segment with its own entries (``Backlog.continues``).
 
 If the bucket is down for so long that the backlog overflows, the oldest entries are
 dropped, and the archive gets a gap. Writes are never held up.
@@ -42,8 +43,8 @@ KEPT_BYTES_MAX = 4 << 20
 scans all batches, so keeping more would slow the uploads down.
 """
 ENTRY_OVERHEAD_BYTES = 200
-"""It must equal the overhead that ``Feed.recent`` counts, so that a restart reads the
-whole backlog from the log again.
+"""Added to each entry's size. After a restart, ``Feed.recent`` refills the backlog with
+``BYTES_MAX`` of the Raft log. It must count the same overhead, or it may stop early.
 """
 BATCH_OVERHEAD_BYTES = 400
 LOG_BATCH_BYTES = 1 << 20
@@ -60,7 +61,11 @@ class Changes(NamedTuple):
     entries: list[Entry]
     times_us: list[int]
     late: list[int]
-    """The offsets of the entries whose time is only an upper bound."""
+    """The offsets in ``entries`` of the *late* entries.
+
+    Another leader or an earlier process committed those, so their time is only an upper
+    bound.
+    """
     end: LogPosition
 
 
@@ -79,14 +84,14 @@ class Backlog:
         """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """An upper bound: archived revisions above it cannot have come from this store.
+        """The highest revision that this store may have uploaded; only for messages.
 
-        This class never reads it. The messages about an archive that has diverged report
-        those revisions as writes that this store lacks.
+        If a diverged copy has written to the archive, the revisions above this one are
+        reported as writes that this store lacks.
 
-        ``SegmentUploader`` sets it to the end of the last uploaded segment.
-        ``Archiver`` advances it over the entries that another leader or an earlier
-        process committed, and so may have uploaded. On a follower, that is every entry.
+        ``SegmentUploader`` sets it to the end of the last uploaded segment. Another
+        leader or an earlier process may have uploaded the entries that it committed, so
+        ``Archiver`` advances it over those too. On a follower, that is every entry.
         """
         self.keep_after: int | None = None
         """If set, the entries after this index are kept even once uploaded.
@@ -143,7 +148,8 @@ class Backlog:
         The batch with that entry stays, so that ``continues`` has something to compare.
         """
         with self._lock:
-            # Entries were dropped before their upload, so they still count as waiting.
+            # The archive ends before our first entry. The entries in between were
+            # dropped without an upload, so ``waiting_since_us`` must stay.
             if index < self.start_index:
                 return
             self._drop_before(index if self.keep_after is None else self.keep_after)
@@ -229,15 +235,15 @@ class Backlog:
         the two overlap, they are equal. An equal index and term does not prove that,
         because a copy of the store uses the same ones for other requests.
 
-        An empty ``body``, as for a segment that cannot be read, checks only the header.
+        If the segment cannot be read, pass an empty ``body`` to check only the header.
         """
         end = header.end
         if self._has_other_last_request(header):
             return False
         with self._lock:
             if not self.start_index < end.index <= self.end.index:
-                # We do not hold the segment's last entry. That is fine only if it is
-                # the one just before our first.
+                # We do not hold the segment's last entry. We can still continue if the
+                # segment ends exactly where the backlog starts.
                 return end == self._start
             batches = [batch for batch, _ in self._batches]
         # If one of our batches ends at the same index, the revisions must match.

@@ -34,21 +34,27 @@ _was_imported_before = "obstore" in sys.modules
 forked in between, which ``_importer_pid`` would not show.
 """
 ordinary_obstore: Any = import_module("obstore")
-"""The ordinary module. It can check settings, but requests need ``load_obstore``."""
+"""obstore as a plain ``import`` returns it, as opposed to a copy.
+
+Its requests may hang after a fork, so use it only to check settings. For requests, call
+``load_obstore``.
+"""
 from_url = ordinary_obstore.store.from_url
 _submodules = {
     name: module
     for name, module in list(sys.modules.items())
     if name.startswith("obstore.")
 }
-"""The ordinary module's entries in ``sys.modules``, which loading a copy overwrites."""
+"""Saved from ``sys.modules``, because loading a copy overwrites these entries."""
 _importer_pid = os.getpid()
 _by_pid: dict[int, Any] = {}
 """The obstore of this process, and those of the ancestors that it was forked from."""
 
 
 def load_obstore() -> Any:
-    """Return obstore's functions, with its ``store`` and ``exceptions``.
+    """Return a module that works in this process, to be used like ``obstore``.
+
+    It has obstore's functions, and the submodules ``store`` and ``exceptions``.
 
     Raises:
         ConfigError: this is a forked child, and it cannot load a copy.
@@ -60,7 +66,7 @@ def load_obstore() -> Any:
 
 
 def _choose(is_forked: bool) -> Any:
-    """Return the ordinary module if it is known to work here, and otherwise a copy."""
+    """Return ``ordinary_obstore`` if it is known to work here, or else a copy."""
     if not is_forked and not _was_imported_before:
         return ordinary_obstore
     try:
@@ -79,7 +85,8 @@ def _load_copy() -> Any:
     if sys.platform != "linux":
         # macOS's libraries for certificates and proxies crash in a forked child.
         raise ImportError("that needs Linux")
-    # A container's temporary directory may be read-only, or mounted noexec.
+    # Try a file in memory first: a container's temporary directory may be read-only,
+    # or mounted noexec.
     with suppress(ImportError):
         return _load_from(_memory_file)
     return _load_from(_temporary_file)

@@ -2,17 +2,19 @@
 
 A *timeline* is what one store has archived. A restored store starts a new timeline,
 which continues the old one's history. Such timelines form a *family*. A restore takes
-the newest timeline of a family, but has to ask if the archive has several families.
+the newest timeline of a family. With several families, the user has to choose.
 
 A timeline records a family ID when it starts. A reader corrects that in two cases:
 
-1. ``--force-new-cluster`` made a store go on in another's place, without that one's last
-   writes. It records a new ID, but the operator has already chosen between the two, so
-   it joins the family that it replaces.
-2. A store started while the archive looked empty, say because the volume was mounted too
-   late. So it missed its own earlier timeline, and began another. If the earlier one ends
-   at revision 100, and the new one begins at 100 or later, they are one family. If it
-   begins at 80, the store's disk was stale, and the timeline is a family of its own.
+1. A store was started with ``--force-new-cluster``, although its archive had later
+   writes. Its new timeline records a new ID, and the old one as ``Origin.succeeds``.
+   The operator has already chosen this store's data, so a restore need not ask again:
+   the timeline counts as part of the old family.
+2. A store started while the archive looked empty, say because the volume was mounted
+   too late. So it *missed* its own earlier timeline, and began another. Suppose that
+   the earlier timeline ends at revision 100. If the new one begins at 100 or later,
+   they are one family. If it begins at 80, the store's disk was stale, and the new
+   timeline is a family of its own.
 
 A ``Span`` is a section of a timeline, and a ``Tail`` is a timeline's last segment. The
 ``Origin`` in each segment's header has the recorded ID.
@@ -35,7 +37,7 @@ def families_of_tails(tails: list[Tail]) -> dict[str, str]:
 
 
 def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
-    """Return a warning if a store kept writing after another was restored from it.
+    """Return a warning if the old store kept writing after a restore of its archive.
 
     ``origin`` is the restored store's, and ``parent_end`` the old store's last header.
     """
@@ -55,8 +57,9 @@ def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
 
 
 def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
-    """Return each timeline's family, given its last header; both are oldest first."""
-    # A restored store inherits the recorded ID, so it must inherit the correction too.
+    """Return each timeline's family. ``ends`` has their last headers, oldest first."""
+    # A store that is restored from a corrected timeline copies the ID as it was
+    # recorded. So a correction must also apply to later timelines with that ID.
     corrected: dict[str, str] = {}  # The family for each recorded ID.
     family_of: dict[str, str] = {}
     for timeline, end in ends.items():
@@ -78,8 +81,8 @@ def _has_missed(later: SegmentHeader, earlier: SegmentHeader) -> bool:
     """Return whether a store began a timeline without seeing its own earlier one."""
     origin = later.origin
     is_same_store = bool(later.store_ids & earlier.store_ids)
-    # ``seen`` is None if the archive looked empty when the timeline began. Older
-    # headers have no origin, so their ``seen`` is None too, but means nothing.
+    # ``seen`` is None if the archive looked empty when the timeline began. But a header
+    # without an origin gets the defaults: revision 0, and None for ``seen`` as well.
     has_origin = origin.revision != 0
     return is_same_store and has_origin and origin.seen is None
 

@@ -62,11 +62,12 @@ class Maintenance:
         self._no_merge_at = NO_HEAD
         """The head at which the last merge failed or found no work, or ``NO_HEAD``.
 
-        Only segments below the head are merged, so the next attempt waits until it
-        moves.
+        The *head* is the number of a recent segment, which the writer advances from
+        time to time. Only earlier segments are merged, so the next attempt waits until
+        the head moves.
         """
         self._is_new_chain = False
-        """True until the chain has been searched for interrupted merges."""
+        """True until the chain has been searched for the leftovers of a merge."""
         self._parts_deleted_for: tuple[WriterState, int] | None = None
         """The writer's state and the count of failed base uploads, as they were when
         abandoned parts were last deleted.
@@ -80,7 +81,8 @@ class Maintenance:
         """Do what is due; return whether there may be more."""
         if (state := self._current()) is None:
             return False
-        # Abandoned parts go first, because they may take the room for the next base.
+        # Delete these even while there is no base: on a full volume, the next base may
+        # need their space.
         self._delete_abandoned_parts(state)
         if (base := state.base) is None or base is state.broken_base:
             return False  # Wait for a new base.
@@ -90,7 +92,8 @@ class Maintenance:
             if is_check_due and not self._check(state, chain):
                 return False
         except BaseException:
-            # A check that cannot run has not passed, so the archive's lag starts to grow.
+            # The check could not run, say because the bucket is down. The archive is
+            # then not known to be restorable, so the lag metric must start to grow.
             state.unchecked_since_us = state.unchecked_since_us or now_us()
             raise
         if is_check_due:
@@ -131,9 +134,10 @@ class Maintenance:
                 chain.check(state.tail.number)
                 break
             except (ConfigError, DamagedObjectError) as exc:
-                # A ConfigError means that no key decrypts an object, which is as bad.
-                # Another leader may have merged the segment, and deleted it. If there
-                # are merged files that we did not know, check again with those.
+                # A ConfigError means that no key decrypts an object. That prevents a
+                # restore just as damage does.
+                # A missing segment need not be lost: another leader may have merged it
+                # into a larger file. If the merged files have changed, check again.
                 if not chain.reload():
                     self._on_damage(state, chain, exc)
                     return False
@@ -151,7 +155,8 @@ class Maintenance:
         # Any change since the base may be lost, so the lag counts from there.
         since_us = state.unchecked_since_us or now_us()
         state.unchecked_since_us = min(since_us, chain.base.time_us)
-        # If another member writes here now, its retention may have deleted our base.
+        # A new leader may have continued the span, taken a newer base, and deleted ours
+        # as expired. That is no damage, but this member must stop writing.
         if catalog.is_overtaken(chain.archive, chain.span, state.tail.number + 1):
             state.is_overtaken = True
         else:
@@ -189,7 +194,7 @@ class Maintenance:
     def _clean_up(self, delete: Callable[[], None]) -> None:
         """Run a deletion, and only warn if it fails.
 
-        Operators often deny a backup's credentials the permission to delete.
+        The credentials for a backup often lack the permission to delete, on purpose.
         """
         try:
             delete()

@@ -91,8 +91,8 @@ class RetryingBucket(Bucket):
     def _list(self, call: Callable[[], list[str]]) -> list[str]:
         """List, and list again if the result is empty.
 
-        obstore takes any XML or HTML page, such as a proxy's error, for an empty
-        listing.
+        obstore mistakes any other XML or HTML page, such as a proxy's error, for an
+        empty listing.
         """
         return self._call(call) or self._call(call)
 
@@ -122,7 +122,7 @@ class RetryingBucket(Bucket):
 
 
 def status_logger(log: Callable[[str], None] = LOG.warn) -> Callable[[str], None]:
-    """Return a ``report`` for ``RetryingBucket`` that logs a lasting reason once."""
+    """Return a ``report`` for ``RetryingBucket`` that logs the reason if it changes."""
     last_status = ""
 
     def report(status: str) -> None:

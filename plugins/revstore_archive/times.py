@@ -42,8 +42,9 @@ _FORMS = (
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<zone>\S+) (?P<year>\d{{4}})",
     rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<year>\d{{4}}) ?(?P<zone>.*)",
 )
-# An offset in lower case: "+1", "utc-05:30", mail's "+0100 (cet)", Go's "+0100 cet".
-# A bare word may follow only a full offset, or "-2 days" would pass for one.
+# Matches lower-case text: "+1", "utc-05:30", mail's "+0100 (cet)", Go's "+0100 cet".
+# A name without parentheses is accepted only after an offset with minutes. Otherwise,
+# "-2 days" would be read as the offset -02:00.
 _OFFSET = r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?:(?<=[\d:]{4}) [a-z]{3,5}| \([a-z]{3,5}\))?"
 
 

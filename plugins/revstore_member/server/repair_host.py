@@ -111,8 +111,9 @@ class ServerHost:
     async def fetch(self, source: PeerStatus, copy: BackendCopy) -> None:
         """Receive a peer's snapshot, and pass it to ``copy``. Raises: TransportError.
 
-        A peer sends data only to the URLs in its member list. So we listen on this
-        member's peer URLs and connect with its IDs, but take no part in consensus.
+        A peer sends data only to the URLs in its member list. So we stand in for the
+        damaged member: we listen on its peer URLs and connect with its IDs, but take no
+        part in consensus.
         """
         peers = self._peers
         assert peers is not None
@@ -160,7 +161,7 @@ class _SnapshotHandler(PeerHandler):
 
     def __init__(self) -> None:
         self.calls: PeerCalls | None = None
-        """Set by ``fetch``. It needs the links, which in turn need this handler."""
+        """Set later: ``PeerCalls`` needs the links, which in turn need this handler."""
         self.stream: asyncio.Future[IncomingStream] = asyncio.Future()
 
     def on_message(self, sender: int, lane: Lane, payload: bytes) -> None:

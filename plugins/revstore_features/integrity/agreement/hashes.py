@@ -1,17 +1,20 @@
 """Compares this member's data with that of peers that run etcd, by HashKV.
 
-Such peers have no digests (``digests``), so only three *aspects* of their data can be
-compared: the revision, the compact revision and the hash of the keys.
+revstore members exchange checksums of all their data (``digests``), but etcd has none.
+So only three *aspects* of its data can be compared: the revision, the compact revision
+and the hash of the keys.
 
 Invariants:
 
-1. A hash reads the whole store, so the pause after it is ``PAUSE_FACTOR`` times as long
-   as this member has worked on it. Only a new mismatch is checked again sooner.
-2. A peer responds after it has applied what this member had at the start, and this
-   member then does a linearizable read. The peer's revisions must therefore lie between
-   this member's at the start and at the end.
-3. A mismatch counts only if the next comparison confirms it. The hash of a store without
-   live keys changes while etcd deletes its compacted rows.
+1. Hashing reads the whole store. So the pause after a comparison is ``PAUSE_FACTOR``
+   times as long as this member spent hashing. Only a new mismatch is checked sooner.
+2. Writes go on during a comparison, so a healthy peer's revision need not equal ours.
+   But the peer first applies all that we had applied at the start. After its response,
+   we do a linearizable read, and so apply all that it had. Its revision must therefore
+   lie between ours at the start and ours at the end. So must its compact revision.
+3. A healthy peer can differ briefly: if a store has no live keys, its hash changes
+   while etcd deletes the compacted rows. So a peer's first mismatch is not recorded. It
+   only causes another comparison.
 """
 
 from __future__ import annotations
@@ -78,11 +81,13 @@ class HashCheck:
             return
         self._is_running = True
         start = _Start(replica.applied, store.revision, store.compact_revision)
-        # Busy members are each at another revision, so we must name the one to hash.
-        # That fails if a peer has compacted past it. And if the peer has compacted
-        # exactly there, as idle clusters do, it responds with the hash that it cached
-        # during that compaction. So ask for the current revision if we are idle, or
-        # were refused.
+        # Under load, the members' current revisions differ, so we must name a specific
+        # revision to hash. That has two drawbacks:
+        # - A peer that has compacted past the revision refuses.
+        # - A peer that has compacted exactly there, as in an idle cluster, returns the
+        #   hash that it cached during the compaction. That says nothing about its data
+        #   now.
+        # So ask for ``CURRENT`` if we are idle, or were refused last time.
         is_idle = store.revision in (self._last_revision, store.compact_revision)
         revision = CURRENT if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision
@@ -130,14 +135,14 @@ class HashCheck:
         is_specific = result.revision != CURRENT  # That is the requested revision.
         if is_specific and store.compact_revision >= result.revision:
             # A compaction has reached the requested revision meanwhile. The peer may
-            # have sent its cached hash, which comes with the compact revision from
-            # before that.
+            # have sent the hash that it cached then, together with its previous compact
+            # revision. So neither can be compared with ours.
             return matches
         low, high = start.compact_revision, max(store.compact_revision, 0)
         matches[Aspect.COMPACTION] = low <= max(peer.compact_revision, 0) <= high
-        # A hash covers the revisions from the compact one to the hashed one, and both
-        # ends must be equal. With ``CURRENT``, we know that only if no write came
-        # between.
+        # A hash covers the range from the compact revision to the hashed one, and two
+        # hashes are comparable only for the same range. With ``CURRENT``, each member
+        # picks the end itself, so the ends surely match only if there was no write.
         had_no_write = local.revision == peer.revision == start.revision
         has_same_end = is_specific or had_no_write
         if has_same_end and peer.compact_revision == local.compact_revision:
@@ -160,7 +165,7 @@ class HashCheck:
 def _values(start: _Start, report: HashReport) -> Values:
     """Return the values by which differing peers are grouped with each other."""
     # Under load, two peers with the same wrong data respond at different revisions. So
-    # group them only by whether they are behind us or ahead of us.
+    # the value for that aspect says only whether the peer is behind us.
     is_behind = report.missing or report.revision < start.revision
     return {
         Aspect.REVISION: is_behind,

@@ -1,6 +1,7 @@
 """The background task that checks whether a running member may act as that member.
 
-It runs two checks in turn, and delays the start until both have passed:
+A copy of a member, or a member that a peer has removed by force, could accept writes
+that the real cluster never sees. So clients have to wait until two checks have passed:
 
 1. ``CopyCheck``: does this process run on a copy of another member's data directory?
 2. ``RecoveryCheck``: has a peer removed this member with ``--force-new-cluster``?
@@ -55,8 +56,9 @@ class IdentityMonitor(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         replica = self._replica
-        # A peer says that this member was removed, and the log has not confirmed it. The
-        # member then either stops, or ``RecoveryCheck`` finds that claim to be void.
+        # ``hearsay`` has the peers that reject this member as removed, although it has
+        # applied no such removal. Clients wait until the member either stops, or
+        # ``RecoveryCheck`` finds that those peers have split off, and ignores them.
         is_rejected = bool(replica.membership.removal.hearsay)
         return self._recovery.has_asked and not replica.may_be_copy and not is_rejected
 
@@ -69,7 +71,7 @@ class IdentityMonitor(Component):
                 # The store cannot be read while a snapshot is being installed.
                 if not replica.installing:
                     await self._copies.run_once()
-                # A copy must leave the original's peers alone.
+                # A copy must not act as the member, so rule that out first.
                 if not (replica.may_be_copy or replica.installing or replica.stopped):
                     await self._recovery.run_once(self.identity_status())
                 await self._messenger.sleep(pause_s)
@@ -80,8 +82,9 @@ class IdentityMonitor(Component):
         """Return the facts that this member reports for its peers' checks."""
         replica = self._replica
         record = replica.store.recoveries
-        # A peer computes a forced recovery's age from ``unix_time``, which is our clock.
-        # So it may use only those that this member has made and timed.
+        # A peer computes a forced recovery's age by subtracting its time from the
+        # ``unix_time`` below. Both must come from the same clock, so this lists only
+        # the recoveries in which this member was the one that was forced.
         own = tuple(
             each for each in record.forced if each.survivor == replica.member_id
         )

@@ -9,13 +9,13 @@ whether it forces or not. The first row that matches applies:
     --------------------------------------------------  ---------------------------
     has used up this number, or a higher one            ignored
     has an unreadable ``forced``                        ignored
-    has no data that a member has run on (see below)    ignored
+    is empty, or has just been restored                 ignored
     otherwise                                           obeyed, unless the peers
                                                         have a leader
 
-A member that loses its disk loses ``forced`` too, while the flag may still be in its
-configuration. So a number that was used long ago would look unused, both in an empty
-directory and in one that has just been restored from a backup.
+The third row is for a member that loses its disk, and ``forced`` with it, while the
+flag is still in its configuration. A number that was used long ago then looks unused.
+So the flag is obeyed only on data that a member has already run on.
 """
 
 from __future__ import annotations
@@ -32,15 +32,18 @@ from revstore_member.replica.startup import layout
 LOG = logs.get(__name__)
 
 LEADERLESS_SURVEYS = 6
-"""Rounds of queries that must find no leader. They take longer than the election that
-this member's own restart may have caused."""
+"""Rounds of queries that must find no leader. This member's own restart may have caused
+an election, so together they must take longer than one."""
 MEMBER_FILES = (
     layout.CONTACTS,
     layout.DEPLOYMENT,
     layout.FORCE_FLAG,
     layout.MIGRATED,
 )
-"""Signs that a member has run on the data, perhaps as etcd. A restore creates none."""
+"""Small files (*notes*) that show that a member has run on the data.
+
+A restore creates none of them. ``MIGRATED`` marks data that an etcd member has run on.
+"""
 
 
 class ForceRequest:
@@ -53,7 +56,7 @@ class ForceRequest:
         used = read_note(files, layout.FORCED, int)
         self._is_recorded = used is not None and number <= used
         """True if ``forced`` has this number, or a higher one."""
-        # A damaged note may have held this very number.
+        # If ``forced`` is unreadable, it may have held this very number.
         is_damaged = used is None and files.read_note(layout.FORCED) is not None
         is_used = self._is_recorded or is_damaged or not _has_run(files)
         self.is_pending = bool(number) and not is_used
@@ -79,7 +82,7 @@ class ForceRequest:
 def _has_run(files: Files) -> bool:
     """Return whether the directory has data that a member has run on."""
     has_notes = any(files.read_note(name) is not None for name in MEMBER_FILES)
-    # The notes can outlast the data, for example if a repair has moved that away.
+    # The notes can outlast the data, for example if a repair has moved it away.
     return has_notes and not files.lacks_member()
 
 

@@ -4,13 +4,14 @@ A member that comes back with an empty log has forgotten its vote and the entrie
 acknowledged. If it voted, a leader without those entries could be elected.
 
 So every log gets an ID when it is created. A member *publishes* the ID through a log
-entry, along with its name, and sends it with its votes and vote requests. Peers ignore
-those that have another ID than the published one.
+entry, which adds it to the member list. It also sends the ID with its votes and vote
+requests, and peers ignore these if the ID differs from the published one.
 
-The exception is a *replacement log*, which a repair creates, with an ID that marks it as
-one. A lagging peer may not know the new ID yet, so peers accept its votes. Instead, the
-member itself does not vote until it has applied the entry that publishes the new ID, and
-so has regained all that it had acknowledged (``rebuild``).
+A repair gives a member an empty *replacement log*, whose ID has a special prefix. The
+leader publishes that ID, but a lagging peer still has the old one, and would ignore the
+member's votes even after the repair. So peers accept any ID with the prefix, and the
+member itself abstains until it has applied the entry that publishes its new ID. That
+entry follows all committed entries that the lost log had acknowledged (``rebuild``).
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ Publication = membership_pb2.ClusterMemberAttrSetRequest
 def matches_published(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     """Return False if a member is known to have had another log."""
     if is_replacement(log_id):
-        return True  # Its member abstains by itself, until it may vote.
+        return True  # The member itself abstains until it has caught up.
     member = cluster.member(member_id)
     # Members whose log predates log IDs publish 0.
     return member is None or member.member_attributes.log_id in (0, log_id)
@@ -65,18 +66,19 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
     if (member := find_peer(cluster, member_id)) is not None:
         # It has caught up once it has applied the entry that publishes its ID.
         return member.member_attributes.log_id != log_id
-    # The member list lacks this member. Either the new log has yet to receive that
-    # list, or the member has applied its own removal. In that case, peers that have not
-    # applied the removal may still need its vote. It may vote: the leader publishes the
-    # ID only for a current member, so that entry came before the removal.
+    # The member list lacks this member, for one of two reasons:
+    # - The new log has yet to receive the list, so the member is still rebuilding.
+    # - The member has applied its own removal. Peers that have not may still need its
+    #   vote. Voting is safe: the leader publishes the ID only for a current member, so
+    #   that entry came before the removal, and has been applied too.
     return not cluster.is_removed(member_id)
 
 
 def has_published(wal: Wal, applied: int, log_id: int) -> bool:
     """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
 
-    The log has then caught up, even though the backend has not. So it is complete
-    enough for ``--force-new-cluster``.
+    If so, the log has caught up, and the member only has to apply it. That is enough to
+    allow ``--force-new-cluster``, although ``is_rebuilding`` still returns True.
     """
     index = max(applied + 1, wal.first_index())
     while index <= wal.last_index():
@@ -101,7 +103,8 @@ def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
     request = Publication(
         member_ID=member.ID,
         member_attributes=member.member_attributes,
-        # The request can also switch the rules by which the cluster applies entries.
+        # This field selects how the cluster applies entries. Its default, ``LEGACY``,
+        # is itself a choice, so it must be set.
         rules=Publication.UNCHANGED,
     )
     request.member_attributes.log_id = log_id

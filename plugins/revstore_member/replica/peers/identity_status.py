@@ -9,8 +9,8 @@ A forced recovery, in a cluster of A, B and C:
 2. A removes B and C from its member list, and records that as a ``ForcedRecovery``. It
    now accepts writes alone, under the same cluster ID. A is called the *survivor*.
 3. B and C can reach A again, ask for its status, and find that recovery.
-4. If they were down, they must not serve: together they are a majority of the old
-   member list, and would accept writes that A never sees.
+4. If they were down during the recovery, they must not serve: together they are a
+   majority of the old member list, and would accept writes that A never sees.
 5. If they were only cut off from A, they have served clients all along, and must go on.
 6. Two durations tell these cases apart. If the recovery was 10 minutes ago, and B has
    had a leader for an hour (``majority_s``), then B and C worked right through it.
@@ -20,7 +20,7 @@ A copied data directory:
 a. A process starts on a copy of B's directory, so it has B's IDs.
 b. If it connected to A and C, it would displace the real B's connections.
 c. So it first asks for the status at B's URLs. If another process responds with B's
-   IDs, it is a copy, and connects to no peer.
+   IDs, the starting process concludes that it is the copy, and connects to no peer.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     """True while the member connects to no peer, because it may run on a copy.
 
     Suppose that the real B restarts, and a stale DNS record leads its request (step c)
-    to the copy. Without this field, the real B would conclude that it is the copy.
+    to the copy. Without this field, the real B would conclude that it is the copy. So a
+    response that has this set does not count in step c.
     """
     connected: frozenset[int] = msgspec.field(name="linked")
     """The members that this one has a connection to.
@@ -71,11 +72,11 @@ class IdentityStatus(msgspec.Struct, frozen=True):
     stop. They therefore add its ID to ``Recoveries.splits``, and report it here.
     """
     has_confirmed_forcings: bool = True
-    """Always True: ``own_recoveries`` has only those whose removals are in the log.
+    """Always True; only peers on a release without ``recoveries`` read it.
 
-    Only a release that keeps no ``recoveries`` reads this field. If it were missing,
-    such a peer would ignore the recovery that removed it for as long as the survivor
-    still lists it as a member, that is, until the survivor has replayed its log.
+    It says that the removals of all ``own_recoveries`` are in the survivor's log. The
+    survivor still lists the removed members until it has replayed that log. Without
+    this field, an older peer would ignore the recovery as long as it is listed.
     """
     recoveries: Recoveries | None = None
     """All forced recoveries that this member knows of; None in a release without them.
