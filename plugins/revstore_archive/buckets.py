@@ -105,7 +105,7 @@ class Bucket(ABC):
         """Return whether the location is known not to exist.
 
         A missing directory lists as empty, like a new archive, but suggests a typo or a
-        missing mount. ``--restore-if-empty`` then refuses to start an empty store.
+        missing mount. A member that looks there for its data then refuses to start.
         """
         return False
 
