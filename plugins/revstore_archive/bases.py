@@ -17,8 +17,8 @@ the segments after it, just after each new base and then every
 
 A base is uploaded in parts. Its header goes last, so a base with a header is complete.
 
-A ``WriterState`` lasts for as long as this member writes to one span. An upload belongs
-to the state that it began under, and is abandoned once that is no longer the current one.
+A ``WriterState`` lasts for as long as this member writes to one span. An upload is
+abandoned as soon as the state that it began with has ended or been replaced.
 """
 
 from __future__ import annotations
@@ -60,9 +60,9 @@ get one base after another.
 class _WriterStoppedError(Exception):
     """Abandons an upload, because the member no longer writes to that span.
 
-    ``step`` suppresses it, because it is no failure. A shutdown waits until the current
-    span has a base, but gives up once ``step`` raises a non-transient error. The member
-    may have begun another span, whose base is still worth that wait.
+    The member may have begun another span. A shutdown must then wait for that span's
+    base, but stops waiting if ``step`` raises a non-transient error. So ``step``
+    suppresses this one.
     """
 
 
@@ -104,7 +104,7 @@ class BaseUploader:
         self._uploaded: BaseHeader | None = None
         """The result of the last upload; None if that has not finished."""
         self._without_base: WriterState | None = None
-        """The last state whose span had no base, so that it is not listed again."""
+        """The last state for which ``_adopt_base`` found no base; it looks once."""
         self.uploading = ""
         """The ID of the base that is being uploaded. ``Maintenance`` deletes the parts
         of bases that have no header, and must spare this one's.
@@ -124,12 +124,12 @@ class BaseUploader:
 
     def step(self) -> bool:
         """Upload a base if one is due; return whether more may be due."""
-        # The other thread queues a new span's first base, and then makes the span's
-        # state current. Read in the opposite order, or we could see the state without
-        # its first base, and take a second one.
+        # The segment uploader's thread queues a new span's first base, and then makes
+        # the span's state current. Read the state before the queue. Otherwise, we could
+        # see an empty queue and then the new state, and take a second base.
         state = self._current()
-        # A leader without a state may be between those two steps. Its first base would
-        # look obsolete, so leave it in the queue.
+        # If we lead but have no state, that thread may be between its two steps. The
+        # first base would be discarded as obsolete below, so leave it in the queue.
         if self._first_bases and (state is not None or not self._feed.is_leader()):
             first = self._first_bases.popleft()
             with closing(first.backup.stream), suppress(_WriterStoppedError):
@@ -190,7 +190,8 @@ class BaseUploader:
     def _upload(self, state: WriterState, tail: Tail, backup: PendingBase) -> None:
         """Upload a backup that is at least as new as ``tail``."""
         stream, span = backup.stream, tail.span
-        # A backup has only what the member has flushed to its backend.
+        # A backup has only what the member has flushed to its backend. If the flush has
+        # failed, the backup can be older than ``tail``, although it was opened later.
         if stream.position.index < tail.header.end.index:
             raise Unavailable("the member could not flush its data")
         last_entry_us = self._upload_segments_to(state, stream.position.index)
@@ -211,7 +212,8 @@ class BaseUploader:
                 id=base_id,
                 position=stream.position,
                 time_us=time_us,
-                # ``tail`` is from before the backup, so it has no entry after the base.
+                # The base includes all entries up to ``tail``, as checked above. So a
+                # restore needs only the later segments.
                 first_segment=tail.number + 1,
                 logged_bytes=tail.header.logged_bytes,
                 size_bytes=sum(sizes),
@@ -238,14 +240,15 @@ class BaseUploader:
     def _upload_segments_to(self, state: WriterState, index: int) -> int:
         """Upload the entries up to a base's ``index``, before the base itself.
 
-        A copy of the store may have continued the span with other entries, and our base
-        must not land among them. A base has a unique name, so its upload would succeed
-        anyway. A segment's fails, because the copy has taken its number.
+        Another store, started from a copy of our disk, may have continued the span with
+        different entries. A restore would then replay those on our base. Uploading the
+        base would not reveal this, because its name is unique. Uploading a segment
+        does, because the other store has taken its number.
 
         Returns the time of the entry ``index``, as a lower bound for the base's time.
-        If the segments go beyond that entry, the tail has only a later entry's time, so
-        the result is 0: no bound. The base then keeps the backup's own time, which is
-        too early only if the clock went back between that entry and the backup.
+        The tail's header has only the time of its last entry. So if the tail goes
+        beyond ``index``, the result is 0, and the base keeps the backup's own time.
+        That is too early only if the clock went back between the entry and the backup.
         """
         last = self._upload_to(state, index)
         head = catalog.read_head(self._archive, state.span, problems=[])

@@ -69,16 +69,19 @@ class Settings(NamedTuple):
     config: dict[str, str]
     """The settings of the bucket, such as its region and endpoint."""
     overrides: dict[str, str]
-    """Settings that hide an environment variable, under that variable's name. They are
-    apart from ``config``, because obstore's ``from_url`` rejects such names.
+    """Settings that override an environment variable, under that variable's name.
+
+    For example, obstore prefers ``AWS_ENDPOINT_URL_S3`` to the setting ``endpoint``. If
+    that variable is set, this is ``{"AWS_ENDPOINT_URL_S3": endpoint}``. It is kept out
+    of ``config``, because obstore's ``from_url`` rejects such names.
     """
     client: dict[str, Any]
     """The options of the HTTP client."""
     credentials: Callable[[], dict[str, Any]] | None
     """Returns the credentials, or raises StorageError. If None, obstore finds them.
 
-    We provide them in two cases. obstore would mix credentials from the URL with the
-    environment's, and it cannot read some kinds of Google credentials.
+    It is set if the URL has keys or a token, which obstore would otherwise mix with the
+    environment's. It is also set for Google credentials that obstore cannot read.
     """
     has_checksums: bool
     """True if the server is known to accept an upload's checksum."""
@@ -131,7 +134,7 @@ def read_settings(url: SplitUrl) -> Settings:
         overrides[S3_ENDPOINT] = endpoint
     credentials: Callable[[], dict[str, Any]] | None = None
     if in_url := _credentials(scheme, config):
-        # A variable could otherwise turn off signing, and the credentials with it.
+        # A variable could otherwise turn off signing, leaving the credentials unused.
         config.setdefault("skip_signature", "false")
         credentials = in_url.copy  # A provider that always returns the same ones.
     elif scheme == "gs":
@@ -225,9 +228,13 @@ def _is_http_url(text: str) -> bool:
 
 
 def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
-    """Return the URL's keys or token as an obstore provider would, or None."""
+    """Return the URL's keys or token, or None if it has neither.
+
+    The result has the form that obstore expects from a credential provider.
+    """
     found: dict[str, Any] = {}
-    # obstore loads a Google account itself, but would prefer GOOGLE_BEARER_TOKEN to it.
+    # If the URL names a Google account, obstore loads it, so we provide nothing. But
+    # obstore would prefer GOOGLE_BEARER_TOKEN, so that combination is rejected below.
     has_account = any(re.match("service_account|application_cred", n) for n in config)
     if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
         found = {name: config[name] for name in USER_KEYS[scheme]}

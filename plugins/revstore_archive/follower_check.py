@@ -1,8 +1,8 @@
 """Checks, on a follower, that the leader's changes reach the archive.
 
 Only the leader uploads. If it lacks ``--archive``, has another URL or is an etcd
-server, there is no backup, and it cannot be asked about that. So a follower reads the
-archive:
+server, this member's archive gets no changes, and the leader does not report that. So a
+follower reads the archive itself:
 
     pause --> pick a recent change --> grace period --> look for it in the archive
       ^                                     ^              |             |
@@ -52,7 +52,7 @@ class FollowerCheck:
         self._change: _Change | None = None
         """The change to look for, or None during a pause."""
         self._picked_index = 0
-        """The member's last entry at the last pick."""
+        """The index of the member's last entry when a change was last picked."""
         self._term = 0
         """The term of the member's last entry, to notice a new leader."""
         self._pause_s = self._grace_s
@@ -91,17 +91,17 @@ class FollowerCheck:
         if end.index == self._picked_index:
             return None
         self._picked_index = end.index
-        # Look for the last request, not the last entry: a leader does not upload an
-        # election's empty entry until a request follows.
+        # Look for the last client request, not the last entry. A leader may hold back
+        # an election's empty entry until a request follows.
         request_index, _ = self._backlog.last_request(end.index) or (0, 0)
         return _Change(request_index, end.revision, now_us())
 
     def _look_for(self, change: _Change, now: float) -> None:
         if self._is_archived(change):
             self._change = self.missing_since_us = None
-            # Reading a bucket costs money, so look less and less often. But never stop:
-            # the previous leader may have uploaded this change, while the current
-            # one uploads nothing.
+            # Reading a bucket costs money, so look less and less often. But never stop.
+            # This change may have been uploaded by the previous leader, so finding it
+            # does not prove that the current leader uploads.
             self._pick_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, self._options.check_interval_s)
             return
@@ -119,6 +119,8 @@ class FollowerCheck:
 
     def _is_archived(self, change: _Change) -> bool:
         """Return whether this store's uploads have reached a change."""
+        # Several stores may write to one archive. The tails (last segments) of ours
+        # share a store ID with this member.
         ids = self._feed.store_ids()
         return any(
             tail.header.store_ids & ids

@@ -8,9 +8,11 @@ merged: the segments after the newest base backup (``chain.py``).
 Invariants:
 
 1. A file is deleted only after a larger one with all its entries has been read back.
-2. Only segments below the *head*, the object with a recent segment's number, are merged.
-   Deleting a segment frees its name, so a deposed leader's conditional write could
-   succeed there. It then sees from the head that it has been overtaken.
+2. Only segments below the *head* are merged. The head is a small object in which the
+   leader records a recent segment's number. A deposed leader normally notices its
+   successor because the name of its next segment is taken. But a merge frees that
+   name, and the upload then succeeds. So a leader reads the head after each upload: if
+   it has reached the new segment's number, another leader was there first.
 3. A merge holds about ``MERGED_BYTES`` in memory at most.
 """
 
@@ -34,7 +36,7 @@ from revstore_archive.segment_files import (
 )
 
 FAN_IN = 60
-"""The most objects in one merge. The first level needs half as many to be worth it."""
+"""The most files in one merge. The first level skips runs of fewer than half that."""
 MERGED_BYTES = 8 << 20
 ENTRY_BYTES = 12
 """An estimate of the encoded size of an entry's term and time."""
@@ -50,7 +52,10 @@ class Merger:
     def __init__(self, chain: Chain) -> None:
         self._chain = chain
         self._replaced: dict[SegmentFile, list[SegmentFile]] = {}
-        """The objects to delete, by the file that has their entries; oldest first."""
+        """The source files to delete, by the merged file that replaces them.
+
+        The oldest merge comes first.
+        """
 
     def find_leftovers(self) -> None:
         """Find the source files that an interrupted merge has not deleted."""
@@ -81,9 +86,10 @@ class Merger:
         )
         for file, (header, body) in zip(group, reads, strict=True):
             segments.append((header, body))
-            # The group was planned with ``chain.sizes``, which can be too low for a
-            # file that another process wrote. If the group turns out to be too large,
-            # stop (invariant 3). The next attempt plans with the corrected sizes.
+            # The group was planned with ``chain.sizes``. For a file that another
+            # process wrote, that may be only the compressed size. If the group turns
+            # out to be too large, stop (invariant 3). The next attempt plans with the
+            # corrected sizes.
             size = sum(map(len, body.requests)) + ENTRY_BYTES * len(body.requests)
             size = max(size, chain.sizes.get(file.path, 0))
             chain.sizes[file.path] = size
@@ -140,7 +146,10 @@ class Merger:
                 run, total = [], 0
 
     def _join(self, segments: list[Segment]) -> tuple[SegmentHeader, SegmentBody]:
-        """Concatenate segments, without repeats: two leaders' merges may overlap."""
+        """Concatenate the contents of files, and skip repeated entries.
+
+        Files can overlap if two leaders have merged different ranges.
+        """
         joined = SegmentBody([], [], [], [])
         headers = [header for header, _ in segments]
         first_index = headers[0].first_index
@@ -165,7 +174,7 @@ class Merger:
         return last, joined
 
     def delete_replaced(self) -> None:
-        """Delete what has been merged (invariant 1)."""
+        """Read back each merged file, and then delete its sources (invariant 1)."""
         chain = self._chain
         for file, replaced in list(self._replaced.items()):
             try:

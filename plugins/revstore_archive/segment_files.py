@@ -1,8 +1,8 @@
 """Names, lists and reads the objects that hold a span's segments.
 
 A *segment* is a numbered run of log entries, and a *span* is a folder of consecutive
-segments. A *segment file* is the object that they are stored in: a *single* one as it
-was uploaded, or a *merged* one with a whole range of numbers (``merging.py``).
+segments. A *segment file* is an object in that folder. A *single* file has one segment,
+as it was uploaded. A *merged* file has a whole range of them (``merging.py``).
 
 The leader merges while others read. It deletes a file only after a larger one has all
 of its entries, so a reader that misses a file looks again before it reports damage.
@@ -103,22 +103,24 @@ def read_segments(
 ) -> Iterator[Segment]:
     """Yield the contents of the files that cover a range of segments, in order.
 
-    They may overlap, and exceed the range. If a merged file is damaged but its sources
-    still exist, they are read instead, and the damage is added to ``problems``.
+    The files may overlap, and exceed the range. If a merged file is damaged but its
+    sources still exist, those are read instead, and the damage is added to
+    ``problems``.
 
     Raises:
         ConfigError, DamagedObjectError, StorageError: a segment cannot be read.
     """
     errors: dict[SegmentFile, DamagedObjectError] = {}
-    # Each round plans the rest without the merged files that have failed, and reads
-    # until the next failure. ``first`` is the next segment to yield.
+    # ``first`` is the next segment to yield. Each round chooses files for the remaining
+    # range, avoids the merged ones that have failed, and reads until the next failure.
     while first <= last:
         merged = list_merged(archive, span, first)
         damaged = [errors[file] for file in sorted(merged & errors.keys())]
         plan = list(cover(merged - errors.keys(), first, last))
         if plan[0] in errors:
-            # The single file has failed, and no intact merged file has the segment. If
-            # a damaged one has it, report that: the single was deleted after the merge.
+            # The single file of segment ``first`` has failed, and no intact merged file
+            # has that segment. Report a damaged merged file if there is one, because a
+            # single file is expected to be missing after a merge.
             raise damaged[0] if damaged else errors[plan[0]]
         problems += map(str, damaged)
         segments = prefetch(lambda file: read_segment_file(archive, span, file), plan)
@@ -127,6 +129,6 @@ def read_segments(
                 segment = next(segments)
             except DamagedObjectError as exc:
                 errors[file] = exc
-                break  # List again: it may just have been merged.
+                break  # List again: a merge may just have deleted the file.
             yield segment
             first = file.last + 1

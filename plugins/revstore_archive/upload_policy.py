@@ -1,8 +1,10 @@
 """Decides what the segment uploader (``segments.py``) does next. There is no I/O here.
 
 A *segment* is a numbered object with committed entries, and a *span* is a series of
-segments without a gap. The *writer* is the leader that has found its span, in a
-*takeover*. The span's *head* is a small object with the number of a recent segment.
+segments without a gap. In a *takeover*, a new leader finds the span to continue, or
+starts a new one. It is then the *writer*. The span's *head* is a small object with the
+number of a recent segment. A writer's *last chance* to upload comes when it shuts down
+or has lost the leadership.
 
 A bucket bills each upload, so the rules let an idle store upload nothing.
 """
@@ -25,8 +27,8 @@ class Writer(Enum):
     ACTIVE = auto()
     """It knows its span's last segment, and can add the next one."""
     CONFLICT = auto()
-    """The span does not end where it should. The cause may be another writer, a lost
-    mount, or merely an upload of our own whose response was lost.
+    """The span does not end with the last segment that this member knows of. The cause
+    may be another writer, a lost mount, or an upload of ours whose response was lost.
     """
     OVERTAKEN = auto()
     """Another member has certainly continued the span."""
@@ -51,9 +53,10 @@ _ACTIONS = {
     # A deposed leader uploads once more. If the whole cluster is shutting down, its
     # successor may never get to it.
     Writer.ACTIVE: (Action.UPLOAD, Action.UPLOAD_LAST),
-    # A leader keeps its span meanwhile: if only a response was lost, it carries on.
+    # A leader keeps its span during this takeover. If only a response was lost, it then
+    # continues the same span.
     Writer.CONFLICT: (Action.TAKE_OVER, Action.STAND_BY),
-    # The other writer may have added or expired bases, so our state is stale.
+    # The other writer may have added or deleted base backups, so our state is stale.
     Writer.OVERTAKEN: (Action.RESET, Action.RESET),
 }
 
@@ -86,7 +89,8 @@ def is_segment_due(
     Args:
         has_requests: some waiting entry is a request, rather than the empty entry of an
             election or a membership change.
-        is_header_stale: the last segment's header no longer describes the cluster.
+        is_header_stale: the last segment's header would mislead a restore. For example,
+            it shows a single member, but a second one has joined.
         is_full: enough entries wait to fill a segment.
         is_last_chance: the member is shutting down, or has lost the leadership.
         has_local_log: the member can read its recent entries again after a restart.
@@ -107,8 +111,10 @@ def is_head_due(
 ) -> bool:
     """Return whether to update the head, which trails by ``segments_behind``.
 
-    Readers notice the loss of a segment only up to the head, so it catches up once the
-    uploads pause. While they continue, updating it each time would double the cost.
+    If the segments after the head are lost, a reader cannot tell that they existed. But
+    an update after each segment would double the cost. So the head trails while uploads
+    continue, and catches up once they pause. The first matching row says when it is
+    updated:
 
     ==================================  ======================================
     a segment has just been uploaded    after ``SEGMENTS_PER_HEAD`` segments

@@ -5,9 +5,10 @@ compares only logs, so it would not notice if one was migrated from other data. 
 therefore serves only once a majority of the voters is known to have the same data, by
 the checksums that ``DigestCheck`` compares.
 
-Until then it sends no snapshot, which would overwrite the data that is to be compared.
-That does not block the check: every applied entry is in the logs of a majority, so those
-members can catch up and be compared without a snapshot.
+Until then, a leader sends no snapshot. That would replace the receiver's data with its
+own, and the two would then match even if the leader's is wrong. A lagging member may
+thus be unable to catch up and be compared. But every applied entry is in the logs of a
+majority, so enough members can do that without a snapshot.
 """
 
 from __future__ import annotations
@@ -39,13 +40,13 @@ ASPECTS = (
 )
 """The aspects of the data that must be equal. Each has its own checksum.
 
-The others can differ between healthy etcd members. For example, each member of etcd 3.4
-salts a password by itself.
+The other aspects can differ between healthy etcd members. For example, ``PASSWORDS``
+does, because each member of etcd 3.4 salts a password by itself.
 """
 
 
 class MigrationCheck(Component):
-    """Attached while the data directory has the file ``migrated``."""
+    """Runs the check, if the data directory has the file ``migrated`` at startup."""
 
     def __init__(
         self, replica: Replica, files: Files, digest_check: DigestCheck
@@ -56,7 +57,7 @@ class MigrationCheck(Component):
         # --digest-check-time 0 turns this check off too.
         self._has_passed = not replica.settings.digest_check_s
         self._lagging: set[int] = set()
-        """The members that wait for a snapshot, and have been logged."""
+        """The members whose snapshot has been withheld, to warn only once for each."""
 
     async def before_serving(self) -> None:
         """Wait for the comparison. Raises: see ``_wait_for_equal_majority``."""
@@ -98,10 +99,11 @@ async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) 
     is_equal = {replica.member_id: True}
 
     def record(results: Mapping[int, Matches]) -> None:
+        # ``matches`` omits the aspects that could not be compared in this round.
         for peer, matches in results.items():
             if not all(matches.get(aspect, True) for aspect in ASPECTS):
                 is_equal[peer] = False
-            elif Aspect.KEYS in matches:  # Without the keys, a match proves too little.
+            elif Aspect.KEYS in matches:  # Equal only if the keys were compared.
                 is_equal[peer] = True
 
     LOG.info("comparing the migrated data with the other members'")
@@ -115,7 +117,7 @@ async def _wait_for_equal_majority(replica: Replica, digest_check: DigestCheck) 
 
 
 def _has_majority(replica: Replica, is_equal: Mapping[int, bool]) -> bool:
-    """Return whether a majority is equal so far. Raise once none can be."""
+    """Return whether a majority has our data. Raise once that is impossible."""
     if replica.stopped:
         raise Unavailable("the member stopped while starting")
     voters = [member.ID for member in replica.members() if not member.isLearner]

@@ -1,6 +1,8 @@
 """Makes all members of a cluster know the same forced recoveries.
 
-The members keep a record, ``Recoveries``, of each start with ``--force-new-cluster``.
+A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
+removes all others. Each member keeps a record of these, ``Recoveries``, and decides by
+it whether it may serve. So members with different records could decide differently.
 Additions are replicated through the log, but the records can still differ:
 
 - A release without the record ignores those log entries. After an upgrade, the member
@@ -31,7 +33,8 @@ def sync_records(replica: Replica, peers: Sequence[PeerStatus]) -> None:
         if peer.identity and peer.identity.recoveries  # Older releases report none.
         if _is_in_our_cluster(replica, peer)
     ]
-    # Peers report their records without the restores, which all members have anyway.
+    # A record also lists the store's restores from backups. Peers omit those, because
+    # all members have the same ones. Omit ours too, or the records would differ.
     records.append(replace(replica.store.recoveries, restores=()))
     merged = reduce(Recoveries.merged_with, records)
     if any(record != merged for record in records):
@@ -42,12 +45,13 @@ def sync_records(replica: Replica, peers: Sequence[PeerStatus]) -> None:
 def _is_in_our_cluster(replica: Replica, peer: PeerStatus) -> bool:
     """Return False for a peer that a forced recovery has separated from this member.
 
-    It has the same cluster ID, but its record describes another history.
+    That peer still has our cluster ID, but its record describes another history.
     """
     if not peer.lists(replica.member_id) or peer.member_id not in replica.member_ids:
         return False
-    # The member lists are not enough: the two sides of a recovery list each other until
-    # they have replayed their logs.
+    # The member lists are not enough. A removed member still lists the survivor, and
+    # the survivor lists it too until it has replayed its log. So also check whether the
+    # peer's recovery has removed us, or one in our record has removed the peer.
     if peer.find_recovery_without(replica.member_id) is not None:
         return False
     recoveries = replica.store.recoveries.forced

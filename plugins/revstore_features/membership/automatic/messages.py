@@ -56,7 +56,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     nonce: int = 0
     """A random number that identifies a process until it runs as a member; then 0.
 
-    It shows that two surveys have reached the same process, with no restart between.
+    If two surveys get the same nonce, they have reached the same process. It has not
+    restarted or become a member in between, so it cannot have had data and lost it.
     """
     is_empty: bool = False
     """Its data directory has no data, and no sign that it ever had any.
@@ -66,15 +67,20 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     member_id: int = 0
     """0 until it runs as a member."""
     cluster_id: int = 0
-    """A member's cluster. For another process, its directory's former cluster, or 0."""
+    """The ID of its cluster.
+
+    If it is not a member yet, this is the cluster that its data directory once belonged
+    to, or 0.
+    """
     seats: tuple[Seat, ...] = ()
     """The member list, as this member knows it."""
     is_leader: bool = False
     is_healthy: bool = False
     """The member has a leader and working storage, and may vote.
 
-    A member that has joined with an empty log may vote only once it has caught up, and
-    reports that only once it is durable. Promotions and removals depend on this field.
+    A member that has joined with an empty log may vote only once it has caught up. It
+    is healthy only once that progress is on disk, so that a power failure cannot undo
+    it. Promotions and removals depend on this field.
     """
     rejects_sender: bool = False
     """The query's ``member_id`` has been removed from the cluster."""
@@ -93,14 +99,17 @@ class Proposal(msgspec.Struct, frozen=True):
     seats: tuple[Seat, ...]
     """The member list that the sender saw. The leader refuses if its own differs."""
     successor: int = 0
-    """The member that takes over if the change removes the leader, or 0."""
+    """The member to lead next if the change removes the leader, or 0."""
 
 
 class Query(msgspec.Struct, frozen=True):
     """Requests a report, and introduces its sender."""
 
     token: str
-    """The sender's ``--initial-cluster-token``. With another, it gets no report."""
+    """The sender's ``--initial-cluster-token``.
+
+    A receiver with a different token sends no report.
+    """
     urls: tuple[str, ...] = ()
     """The sender's peer URLs, which the receiver adds to its own surveys."""
     member_id: int = 0

@@ -9,8 +9,9 @@ damaged. Two of them are *restrictions*, which keep the member from starting:
     outdated   its log has lost acknowledged entries           a repair with a new log
     diverged   its history contradicts the cluster's           an operator's decision
 
-A repair *sets files aside* by moving them to the subdirectory ``damaged``. ``RepairFiles``
-implements ``Files`` on a real disk, and the simulator on its own.
+A *repair* replaces a member's damaged data with a copy from its peers. It first *sets
+the files aside*, by moving them to the subdirectory ``damaged``. ``RepairFiles``
+implements ``Files`` on a real disk; the simulator has its own implementation.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class History(msgspec.Struct, frozen=True):
     copy_bytes: int = 0
     """The expected size of the data that the last repair fetches.
 
-    ``repair_files.make_room`` deletes the damaged files if that would not fit.
+    ``repair_files.make_room`` deletes the damaged files if that data would not fit.
     """
 
 
@@ -109,7 +110,7 @@ class Files(Protocol):
         """Return whether the directory has no member's data. It may still have notes."""
 
     def is_set_aside(self) -> bool:
-        """Return whether a repair has begun to move the log, and has no new one yet."""
+        """Return whether a repair has begun to move the log, but not replaced it."""
 
     def set_aside(self, *, keep_log: bool) -> None:
         """Move the backend, and optionally the log, to the subdirectory ``damaged``."""
@@ -137,8 +138,9 @@ def encode_peers(
 def connect_to_contacts(files: Files, replica: Replica, handler: PeerHandler) -> None:
     """Connect a member that is being rebuilt to the peers in its ``Contacts``.
 
-    It has no member list yet. If it is removed meanwhile, no leader contacts it, so it
-    can find that out only by connecting and being rejected.
+    The member has an empty log and no member list, so it would wait for the leader to
+    connect. But if it has been removed from the cluster, no leader will. It can find
+    that out only by connecting and being rejected.
     """
     if replica.rebuild.active and (contacts := read_note(files, CONTACTS, Contacts)):
         for member_id, urls in contacts.peers.items():
@@ -162,9 +164,9 @@ def try_note(files: Files, name: str, content: bytes | None) -> None:
 
 
 def note_damage(files: Files, damage: Damage, *, was_serving: bool) -> None:
-    """Record the damage that the next start could not find by itself.
+    """Write notes about damage that the next start might not find by itself.
 
-    ``was_serving`` means that it was found in a running member, and not by a start.
+    ``was_serving`` is True if the damage was found after startup, and not during it.
     """
     text = f"{damage}".encode(errors="replace")
     if isinstance(damage, DivergedError):
@@ -172,7 +174,8 @@ def note_damage(files: Files, damage: Damage, *, was_serving: bool) -> None:
     elif isinstance(damage, OutdatedError):
         try_note(files, OUTDATED, b"")  # An empty file fits on a full disk.
     if was_serving:
-        # A start normally reads only a few rows. This makes it verify all of them.
+        # A start normally reads only a few of the backend's rows. The note ``suspect``
+        # makes it verify all of them.
         try_note(files, SUSPECT, text)
 
 
@@ -195,7 +198,8 @@ def lift_restrictions(files: Files) -> None:
     for name in (OUTDATED, DIVERGED, OUTVOTED):
         try_note(files, name, None)
     if _has_old_outdated_mark(files):
-        # Erase only the text. The file itself still makes a start verify all rows.
+        # That mark is the text in ``suspect``, so erase the text. Keep the file, which
+        # makes the next start verify all of the backend's rows.
         try_note(files, SUSPECT, b"")
 
 
@@ -212,8 +216,8 @@ def find_known_damage(files: Files, settings: MemberSettings) -> Damage | None:
         StorageError: an interrupted move cannot be finished.
     """
     if files.is_set_aside():
-        # Finish the move even if no repair follows, so that a salvage finds all files
-        # in one place.
+        # Finish the move even if no repair follows. An operator may then salvage the
+        # data, and needs all files in one place.
         files.set_aside(keep_log=False)
         return CorruptionError(f"the repair of {settings.data_dir} was interrupted")
     # With --force-new-cluster, the operator has chosen this data despite any restriction.
@@ -221,5 +225,5 @@ def find_known_damage(files: Files, settings: MemberSettings) -> Damage | None:
         return None
     damage = find_restriction(files, settings.data_dir)
     if isinstance(damage, DivergedError):
-        raise damage  # This member may have the only copy of a write.
+        raise damage  # A repair could discard the only copy of a write.
     return damage

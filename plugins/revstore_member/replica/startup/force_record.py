@@ -30,7 +30,11 @@ class FlagAge(StrEnum):
     NEW = "the last start did not have the flag"
     LEFTOVER = "the last start had the flag, or may have had it"
     REBOOTED = "leftover, and the machine has restarted since the flag took effect"
-    """Such a flag is ignored even if the peers are down: the power may have failed."""
+    """The flag is then ignored even if the peers are down.
+
+    A power failure may have restarted all machines, and the others may take any time to
+    return. Obeying the flag would remove their members, and split the cluster.
+    """
 
 
 class ForceRecord:
@@ -49,7 +53,8 @@ class ForceRecord:
     def is_new(self) -> bool:
         """True if the flag was added for this start, and so is the operator's choice.
 
-        Such a choice of this member's data overrides later writes in its archive.
+        A member normally refuses to serve if its archive (the continuous backup) has
+        writes that it lacks. With a new flag, the operator gives up those writes.
         """
         return self._current.is_given and self.find_age() is FlagAge.NEW
 
@@ -57,8 +62,9 @@ class ForceRecord:
         """Return the age of the flag, assuming that this start has it."""
         previous = self._previous
         if previous is None:
-            # A running member writes ``deployment.json``. So a directory with that file
-            # has run in a release that did not record the flag, and may have had it then.
+            # Either no member has run here, or one ran a release that did not record
+            # the flag, and may have had it. A running member writes
+            # ``deployment.json``, so that file tells the two cases apart.
             has_run = self._files.read_note(layout.DEPLOYMENT) is not None
             return FlagAge.LEFTOVER if has_run else FlagAge.NEW
         if not previous.is_given:
@@ -69,8 +75,8 @@ class ForceRecord:
     def keep_previous(self) -> None:
         """Make ``save`` keep the old note, because the flag was ignored.
 
-        If it saved this boot's ID, the next start would not see that the flag is from
-        before a reboot, and might obey it.
+        Otherwise, ``save`` would record the current boot ID. The next start would then
+        find ``LEFTOVER`` instead of ``REBOOTED``, and might obey the flag.
         """
         if self._previous is not None:
             self._current = self._previous
