@@ -5,7 +5,9 @@ slow links, resumed downloads, and checksums for S3's Object Lock. Its helpers:
 
 - ``cloud_settings.py`` turns the URL into obstore's settings.
 - ``cloud_errors.py`` turns obstore's errors into ours.
-- ``cloud_library.py`` provides an obstore that works after a fork.
+- ``cloud_library.py`` provides an obstore that works after a fork. In a forked child,
+  the normally imported module, ``ordinary_obstore``, hangs on every request. So
+  ``load_obstore`` returns a second copy of the module there.
 """
 
 from __future__ import annotations
@@ -37,9 +39,11 @@ from revstore_archive.cloud_settings import read_settings
 SILENCE_S = 30.0
 """A request fails once the server has sent nothing for this long."""
 UPLOAD_BYTES_PER_S = 64_000
-"""obstore reports no progress of an upload, so a slow one looks like a stalled one. An
-upload therefore gets the time that it needs at this rate. The rate is halved whenever a
-large upload times out.
+"""The speed that is assumed for the link, at first and at most.
+
+obstore reports no progress of an upload, so a slow one looks like a stalled one. An
+upload's timeout is therefore at least the time that it needs at the assumed speed. That
+speed is halved whenever a large upload times out.
 """
 UPLOAD_BYTES_PER_S_MIN = 250
 NO_TIMEOUT = timedelta(days=30)
@@ -50,8 +54,8 @@ PROBE = "zz-revstore-probe"
 
 A proxy or a wrong endpoint may answer with status 200 and some other XML or HTML page.
 obstore finds no names in that page, and reports an empty bucket instead of an error. A
-listing that has this object must be from the real bucket. The name sorts last, so such
-a listing is also complete.
+listing that has this object must be from the real bucket. The name sorts last, so that
+listing has not been cut short either.
 """
 CHECKSUM = {"checksum_algorithm": "sha256"}
 CHECKSUM_HEADER = "x-amz-checksum"
@@ -84,8 +88,8 @@ class CloudBucket(Bucket):
             """A client that makes no requests. obstore has parsed the URL into it, and
             ``_open`` copies its class, prefix and settings.
             """
-            # Create a client now, to check the settings. That makes no request, so the
-            # ordinary module will do, even after a fork.
+            # Create a client now, to check the settings. That makes no request, so
+            # ``ordinary_obstore`` will do, even after a fork.
             self._open(ordinary_obstore, SILENCE_S)
         except BaseException as exc:
             kinds = (ordinary_obstore.exceptions.BaseError, ValueError, KeyError)
@@ -99,8 +103,8 @@ class CloudBucket(Bucket):
     def _open(self, obstore: Any, silence_s: float, has_checksums: bool = False) -> Any:
         """Return a cached client. Each has a fixed timeout, so there are several.
 
-        ``obstore`` is the module to create it with. In a forked child, the ordinary one
-        hangs on every request, so ``load_obstore`` returns a second copy there.
+        ``obstore`` is the module to create it with. For a client that makes requests,
+        it must come from ``load_obstore``.
         """
         key = obstore, silence_s, has_checksums
         if key not in self._clients:
@@ -111,7 +115,7 @@ class CloudBucket(Bucket):
             if "timeout" not in options:
                 options = {"timeout": NO_TIMEOUT, "read_timeout": silence} | options
             defaults = CHECKSUM if has_checksums else {}
-            # The template's class, such as S3Store, belongs to the ordinary module.
+            # The template's class, such as S3Store, belongs to ``ordinary_obstore``.
             # ``obstore`` may be a copy with classes of its own, so look it up by name.
             client_class = getattr(obstore.store, type(template).__name__)
             self._clients[key] = client_class(
@@ -124,7 +128,7 @@ class CloudBucket(Bucket):
         return self._clients[key]
 
     def get(self, name: str) -> bytes | None:
-        """Download an object, and resume after each break that follows some progress."""
+        """Download an object. Resume after an error, if that attempt got some data."""
         chunks: list[bytes] = []
         while True:
             size = sum(map(len, chunks))
@@ -158,7 +162,7 @@ class CloudBucket(Bucket):
             if is_large and has_timed_out:
                 self._upload_rate = max(self._upload_rate / 2, UPLOAD_BYTES_PER_S_MIN)
             raise
-        # After a success, raise the assumed rate again, to half of the measured one.
+        # The link may have recovered. Assume half the measured rate, if that is higher.
         rate = len(data) / (native.monotonic() - started_at + 1e-6) / 2
         self._upload_rate = min(max(self._upload_rate, rate), UPLOAD_BYTES_PER_S)
         return is_written
@@ -172,7 +176,8 @@ class CloudBucket(Bucket):
             try:
                 obstore.put(client, name, data, mode=mode, use_multipart=False)
             except obstore.exceptions.AlreadyExistsError as exc:
-                # obstore raises this for every 409, also for a refused overwrite.
+                # obstore raises this for every status 409, even if the cause is not an
+                # existing object. A refused overwrite is always an error.
                 if replace or not is_taken(self._scheme, exc):
                     raise
                 return False
@@ -255,8 +260,9 @@ class CloudBucket(Bucket):
         """Yield this process's obstore, and turn its errors into ours."""
         obstore = load_obstore()
         if self._settings.credentials is not None:
-            # obstore would call this itself, but turn a TransientError from it into one
-            # of its own. So refresh the token here, and obstore gets the cached one.
+            # This call may fetch an access token. obstore makes it too, but would
+            # replace a TransientError from it with an error of its own. So call it
+            # first, and obstore then gets the cached token.
             self._settings.credentials()
         try:
             yield obstore

@@ -39,9 +39,10 @@ def prefetch(fetch: Callable[[K], T], keys: Iterable[K]) -> Iterator[T]:
 class Downloads:
     """A cache of downloaded objects, in a directory that outlasts a failed restore.
 
-    Its name follows from the user and the URL, so the next attempt finds it. A cache
-    must not fail the restore, so nothing here raises. Nor is anything synced: the
-    reader verifies each object's checksum, and downloads a torn one again.
+    The directory's name depends only on the user ID and the archive's URL, so the next
+    attempt finds it. A cache must not fail the restore, so nothing here raises. Nor is
+    anything synced: the caller verifies each object's checksum, and downloads a torn
+    one again.
     """
 
     def __init__(self, directory: Path, url: str) -> None:

@@ -1,13 +1,15 @@
 """Loads one base backup, and replays the log entries after it, in bounded memory.
 
-A *span* is a section of a store's archived history without gaps. It has *base backups*,
-each stored in *parts*, and numbered *segments* with entries. ``history.py`` chooses the
-span and the base. The ``Replayer`` is the temporary store that receives the data.
+A *timeline* is one store's archived history, and a *span* is a section of it without
+gaps. A span has *base backups*, each stored in *parts*, and numbered *segments* with
+entries. ``history.py`` chooses the span and the base. The ``Replayer`` is the temporary
+store that receives the data.
 
-A new timeline whose first base is not complete yet has a *stand-in base*, without data.
-Loading that rebuilds the timeline's *parent* instead. The parent is an empty store, or
-the moment that the store was restored to, which a second reader replays from the
-original's span.
+A store may be lost before its first base has been uploaded. Its segments can still be
+replayed if the timeline begins at the *parent*, the state that the store was created
+with. The span then has a *stand-in base* without data, and ``load`` rebuilds the parent
+instead. For a new store, the parent is empty. For one that was restored from this
+archive, a second reader repeats that restore from the older timeline.
 """
 
 from __future__ import annotations
@@ -50,8 +52,9 @@ class SpanReader:
         self.uncertain_between: tuple[int, int] | None = None
         """The earliest and latest time at which the next entry can have been committed.
 
-        It is set if ``replay`` has stopped before an entry whose recorded time is only
-        an upper bound (``SegmentBody.late``). That entry may belong in the restore.
+        An entry that another leader or an earlier process committed gets a time that
+        is only an upper bound (``SegmentBody.late``). This is set if ``replay`` stops
+        before such an entry, which may in fact be older than the restore's target.
         """
         self.problems: list[str] = []
         """Damaged objects whose entries could be read from other objects."""
@@ -104,9 +107,10 @@ class SpanReader:
         reader, parent = found
         reader.load(replayer, scratch, lambda size: None)
         reader.replay(replayer, stop=lambda position, _: position.index == parent.index)
-        # That restore also dropped NOSPACE alarms, and may have raised the revision.
-        # This span's entries were applied to the result. An older release's restore did
-        # not record ``drops_nospace``, and its parent is used as it is.
+        # The original restore also dropped NOSPACE alarms, and may have raised the
+        # revision. This span's entries were applied to the result, so do the same. An
+        # older release's restore kept the alarms, and did not set ``drops_nospace``. It
+        # gets a stand-in base only if it kept the revision too.
         if parent.drops_nospace:
             replayer.repeat_restore(parent.bumped_to or parent.revision)
 
@@ -136,7 +140,7 @@ class SpanReader:
     ) -> None:
         """Apply entries to the loaded base, until ``stop`` or the end of the span."""
         position, logged_bytes = self._base.position, self._base.logged_bytes
-        exact_us = self.moment.time_us  # The last time that is known for certain.
+        exact_us = self.moment.time_us  # The latest time that is not a mere bound.
         if stop(position, exact_us):
             return
         for header, body in self.segments():

@@ -1,27 +1,34 @@
 """Finds or starts the span that a new leader writes to.
 
 A *timeline* is one store's history in the archive, a *span* is a section of it without
-gaps, and a *tail* is its last uploaded segment. The leader compares its own log with
-the tail of each timeline that has one of its store's IDs (``log_matching.py``). It
-takes the first row that matches the result for any timeline:
+gaps, and a *tail* is the last uploaded segment of log entries. Each tail has the random
+*store IDs* of its store. But a copy of a disk has the same IDs, so they do not prove
+that a timeline is ours. The leader therefore compares its log with each tail that has
+one of its IDs (``log_matching.py``). It takes the first row that any timeline matches:
 
-=================  ==========================================================
-CONTIGUOUS         add the next segment to that span
-GAP or DAMAGED     start the timeline's next span, with a new base backup
-otherwise          start a new timeline
-=================  ==========================================================
+==========  ======================================  ===============================
+CONTIGUOUS  ours, and we have all later entries     add the next segment
+GAP         ours, but the span cannot be continued  start the timeline's next span
+DAMAGED     ours, but its last segments are lost    the same
+DIVERGED    it has entries that we lack             start a new timeline
+UNKNOWN     it ends too early to be compared        the same
+==========  ======================================  ===============================
 
-Copies of a disk have the same *store IDs*. A *family* is a group of timelines that form
-one history, and a *deployment* is an installation with its own cluster token.
+If there is no such timeline, the leader also starts a new one. A new span begins with a
+new base backup.
+
+A *family* is a group of timelines that form one history, such as a store's and that of
+its restored replacement. A *deployment* is an installation with its own cluster token.
 
 Invariants:
 
 1. A member writes to a timeline only if the tail is known to be part of its own history.
    Otherwise, a copy of a store could mix its entries with the original's.
-2. A span is sealed before the next one starts, so a copy of the store cannot extend it.
+2. Before the next span starts, the old one is *sealed* with a final, empty segment, so
+   that a copy of the store cannot extend it. A DAMAGED span is the exception.
 3. A member without a key adds nothing to an encrypted archive (``encryption_check.py``).
 4. A member writes only to its own deployment's timelines (``deployments.py``).
-5. A member that starts with older data than its timeline has writes nothing
+5. If a member starts with data that is older than its timeline, it writes nothing
    (``start_check.py``).
 """
 
@@ -93,13 +100,13 @@ def choose_family(
 ) -> Family:
     """Return the family of a timeline that follows one with this relation.
 
-    ============  ==========================================  =========
-    DIVERGED      the operator forced this data in its place  SUCCESSOR
-    DIVERGED      otherwise, so one of the two is a copy      NEW
-    UNKNOWN       another member may have written it          SAME
-    UNKNOWN       otherwise                                   NEW
-    any other     it is this store's, under another token     SAME
-    ============  ==========================================  =========
+    =========  =====================================================  =========
+    DIVERGED   --force-new-cluster chose our data over that timeline  SUCCESSOR
+    DIVERGED   otherwise, so one of the two stores is a copy          NEW
+    UNKNOWN    another member may have written that timeline          SAME
+    UNKNOWN    otherwise                                              NEW
+    any other  that timeline is ours, but has another cluster token   SAME
+    =========  =====================================================  =========
     """
     if relation is Relation.DIVERGED:
         return Family.SUCCESSOR if was_forced_here else Family.NEW
@@ -153,7 +160,8 @@ class Takeover:
         self._feed.catch_up()
         spans_now = [tail.span for tail in self._writable(matcher.tails())]
         if spans_now != [tail.span for tail in tails]:
-            # The new entries may have added a store ID that another timeline has.
+            # For example, the entries that we have just caught up on have added a store
+            # ID, and another timeline has that ID.
             return None
         relations = [matcher.relation(tail) for tail in tails]
         if not self._feed.is_leader():
@@ -198,9 +206,8 @@ class Takeover:
         """Start the next span of this store's own timeline."""
         header = tail.header
         self._stopwatch.follow(header)
-        # Seal the old span with an empty segment (invariant 2). A DAMAGED one stays
-        # open, because the seal might get the number of a lost segment, and hide the
-        # loss.
+        # Seal the old span (invariant 2). A DAMAGED one stays open, because the seal
+        # might get the number of a lost segment, and hide the loss.
         needs_seal = relation is Relation.GAP and not header.is_sealed
         if needs_seal and not self._starter.seal(tail):
             return None
@@ -229,8 +236,8 @@ class Takeover:
         if alternatives:
             newest = alternatives[0]
             check_encryption(self._options, past or newest)
-            # If that timeline grows beyond this point, a restore knows that two stores
-            # ran at once, and asks which one is meant.
+            # Record where the newest one ends now. If it grows further, a restore knows
+            # that two stores ran at once, and asks which one is meant.
             origin = replace(origin, seen=(newest.span, newest.number))
         if parent is None:
             # Either the store began empty, which ``Parent()`` stands for, or its first
@@ -245,9 +252,9 @@ class Takeover:
         if predecessor is not None:
             self._report_predecessor(predecessor, new)
         elif last_written_span:
-            # The member has archived before, but that timeline is gone. The volume may
-            # only be unmounted. Keep the entries, so that the old timeline can go on
-            # without a gap if it returns.
+            # The member has archived before, but that timeline is gone. The archive's
+            # volume may only be unmounted. Keep the entries, so that the old timeline
+            # can go on without a gap if it returns.
             if self._backlog.keep_after is None:
                 self._backlog.keep_after = self._uploads.index
             self.warnings.missing_timeline(last_written_span)
@@ -255,8 +262,9 @@ class Takeover:
             self.warnings.restored_too_early(text)
         if (source := past or parent) and not may_continue(self._feed, source.header):
             self.warnings.other_deployment(source, new, self._feed.deployment.token)
-        # A diverged timeline is another store's too, but has had its own warning. An
-        # unknown one gets this warning as well, but has been counted as a gap already.
+        # Warn if the archive also has another family, and count that in the metric of
+        # gaps. The family of a DIVERGED predecessor has had its warning above. After an
+        # UNKNOWN predecessor, warn but do not count: its report has counted a gap.
         relation = predecessor.relation if predecessor else None
         reported = past if relation is Relation.DIVERGED else None
         if other := _find_other_store(new, alternatives, tails, ignored=reported):

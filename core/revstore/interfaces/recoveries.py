@@ -6,6 +6,10 @@ store's history into two *branches*. A member can later meet the other branch, a
 former peer or in an archive (the continuous backup), and must then know whether it may
 serve.
 
+A branch has *extra writes* if it has acknowledged writes that the other one lacks. An
+operator *chooses* a branch by starting it with the flag, and so gives up the other's
+extra writes. If each branch was chosen at some time, the later choice wins.
+
 All members of a cluster must reach the same answer, so they replicate one record,
 ``Recoveries``. ``decide`` uses the first row that matches. The first three are for a
 member that meets a former peer, and the others for one that reads its archive:
@@ -18,10 +22,6 @@ member that meets a former peer, and the others for one that reads its archive:
     no                        our branch is the later choice        SERVE
     no                        the other branch has extra writes     STOP
     no                        otherwise                             SERVE
-
-A branch has *extra writes* if it has acknowledged writes that the other one lacks. An
-operator *chooses* a branch by starting it with the flag, and so gives up the other's
-extra writes. If each branch was chosen at some time, the later choice wins.
 
 The encoded field names are part of the stored data and of the peer protocol. See also
 docs/design/identity.md.
@@ -55,8 +55,8 @@ class Restore(msgspec.Struct, frozen=True):
     note: str = ""
     """A text from the restore's source (``listener.History.note``), if any.
 
-    For example, the archive names the place in it that was restored. Every member of the
-    new store can then tell which archived history it continues.
+    For example, a restore from an archive notes which history it read, and up to which
+    entry. Every member of the new store can then tell which history it continues.
     """
 
     @property
@@ -99,8 +99,9 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
 
-    This cluster kept its quorum during each of them, and continued to serve. After a
-    restart, only this field shows that, and so lets it serve on (``SERVE_SPLIT``).
+    This cluster kept its quorum during each of them, and continued to serve. The proof
+    is that a member has had a leader since before the recovery, but a restart loses
+    that proof. This field keeps the finding, so the verdict stays ``SERVE_SPLIT``.
     """
 
     @property
@@ -139,7 +140,7 @@ class Findings(NamedTuple):
     is_removed: bool = False
     """The survivor on the other branch has removed this member."""
     kept_quorum: bool = False
-    """The removed members had a working quorum at that time."""
+    """The removed members had a working quorum at the time of the recovery."""
     can_rejoin: bool = False
     """After a removal, this member joins again by itself (``--auto-membership``)."""
     has_extra_writes: bool = False
@@ -151,10 +152,10 @@ class Findings(NamedTuple):
     other_chosen_at: float = 0.0
     """The same for the other branch, or the time of the restore that created it.
 
-    Suppose that this store was down, and an operator replaced it with one restored from
-    its archive. That chose the replacement, so this store must not simply come back.
-    ``chosen_at`` ignores the restore that created this store, if any: the branches that
-    we meet have split off later, so it could never be the later choice.
+    Suppose that this store was down, and was replaced with one restored from its
+    archive. The restore counts as a choice of the replacement, so this store must not
+    simply come back. Our own restore, if any, does not count in ``chosen_at``: the
+    branches that we meet have split off after it, so it is never the later choice.
     """
 
 

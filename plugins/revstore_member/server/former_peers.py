@@ -1,9 +1,13 @@
 """Finds out whether a member without data still belongs to a running cluster.
 
-``--restore-if-empty`` must not restore such a member from a backup, because that would
-create a second cluster. Its ``--initial-cluster`` may not name the members that were
-added later, so it cannot ask them. But they keep trying to connect to it, so it listens
-on its peer port for a moment.
+Suppose that A started alone, B and C were added later, and A has now lost its disk. If
+``--restore-if-empty`` restored A from a backup, that would create a second cluster. A
+cannot ask B and C, because its ``--initial-cluster`` does not name them. But they keep
+trying to connect to A, so it listens on its peer port for a moment.
+
+A caller is noticed only if it asks for the member ID that follows from this member's
+flags. A member that was itself added at run time has another ID, so its peers go
+unnoticed. So do peers that are down or cut off.
 """
 
 from __future__ import annotations
@@ -45,7 +49,8 @@ def find_former_peer(loaded: LoadedConfig) -> int | None:
 
 async def _wait_for_caller(member_id: int, peers: PeerSettings) -> int | None:
     random = SystemRandom()
-    # We do not know the cluster's ID, so every caller is reported as another cluster's.
+    # We do not know the cluster's ID, so use a placeholder. The transport then rejects
+    # a caller that asks for our member ID, and reports it to ``on_other_cluster``.
     options = PeerOptions(
         NO_CLUSTER, member_id, tuple(peers.urls), random, tls=peers.tls
     )

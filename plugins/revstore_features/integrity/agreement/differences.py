@@ -1,8 +1,9 @@
 """Keeps the results of comparing this member's data with its peers', and logs them.
 
 Each *aspect* of the data (the keys, the leases, the users...) is compared by a checksum.
-For each aspect, the members with equal checksums form a *side*. The members outside the
-majority's side are reported as *odd*; without a majority, all sides are.
+For each aspect, the members with equal checksums form a *side*. If one side has a
+majority of the voters, the members outside it are reported as *odd*. If there are
+several sides and none has a majority, all their members are odd.
 
 For example, we are A, and B has our checksum of the keys, while C, D and E share
 another. B is then on ``OUR_SIDE``, the other three are on the side {C, D, E}, and A and
@@ -12,8 +13,9 @@ Invariants:
 
 1. A difference stands until that aspect has been compared again, or the peer has been
    removed. A peer that is down does not clear it.
-2. Each aspect is judged by itself, so that a difference between all members in one does
-   not hide the odd member in another. ``blame`` returns an aspect's odd members.
+2. Each aspect is judged by itself (``blame``). Suppose that all members differ in their
+   passwords, and only C differs in its keys. One verdict on all data would find no
+   majority, and so would not single out C.
 3. Checksums change with every write, so only the sides are kept. Peers are on one side
    if they had the same checksum when they were last compared together.
 """
@@ -52,7 +54,10 @@ InMajority = dict[str, bool]
 Side = frozenset[int]
 """A group of peers that had the same value, which differed from ours."""
 OUR_SIDE: Side = frozenset()
-"""The side of the peers that had our value. Being empty, it equals no other side."""
+"""Stands for this member's side, whichever peers are on it.
+
+Every other side is the set of its peers, so it never equals this empty set.
+"""
 
 
 class Differences:
@@ -70,7 +75,7 @@ class Differences:
         self.blames: dict[str, Blame] = {}
         """For each aspect, the odd members. This member may be among them.
 
-        ``check`` raises the CORRUPT alarm for them, if that is enabled.
+        ``check.py`` uses this to raise the CORRUPT alarm, if that is enabled.
         """
 
     @property
@@ -81,8 +86,8 @@ class Differences:
     def in_majority(self, member: int) -> InMajority:
         """Return whether a member is in the majority, for each aspect that has one.
 
-        A member that is not stops serving (``quarantine``). So this omits the
-        ``HARMLESS_ASPECTS``, which can differ between healthy members.
+        ``quarantine.py`` takes a member out of service if any result is False. So this
+        omits the ``HARMLESS_ASPECTS``, which can differ between healthy members.
         """
         replica = self._replica
         voters = replica.voter_ids()
@@ -97,7 +102,7 @@ class Differences:
     def record(
         self, index: int, results: Mapping[int, Matches], values: Mapping[int, Values]
     ) -> None:
-        """Add the results of one comparison, by peer."""
+        """Add each peer's results from one comparison, made at this log index."""
         for aspect in {aspect for matches in results.values() for aspect in matches}:
             compared = {peer for peer in results if aspect in results[peer]}
             equal = {peer for peer in compared if results[peer][aspect]}

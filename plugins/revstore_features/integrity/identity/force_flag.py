@@ -4,6 +4,10 @@ Obeying the flag while the other members still have a quorum would split the clu
 the flag is easily left in a configuration after a recovery. So before the member opens
 its data, it requests the status of the peers that it had at its last run.
 ``force_decision`` has the rules; this module does the I/O.
+
+The rules depend on the flag's *age*. It is *new* if the last start did not have it, and
+otherwise *left over*. They also depend on whether this process runs on a *copy* of a
+member's data directory. A copy always obeys the flag, to separate from the original.
 """
 
 from __future__ import annotations
@@ -78,7 +82,8 @@ class ForceFlag:
             raise ConfigError(REFUSAL)
         if action is ForceAction.IGNORE:
             self._report_ignored(found.peers)
-            # The next start must judge the flag's age as this one did.
+            # Do not record this start. If the flag is from before the machine's last
+            # reboot, the next start must see that too, or it might obey the flag.
             self._force_record.keep_previous()
         return action is ForceAction.FORCE
 
@@ -120,8 +125,9 @@ class ForceFlag:
 
     def _report_ignored(self, peers: PeerState) -> None:
         if peers is PeerState.LOST:
-            # Without a quorum, only a flag from before a reboot is ignored. Deleting the
-            # note makes a start forget that reboot.
+            # The peers have no quorum, so the flag was ignored because this machine has
+            # rebooted since it took effect. After a power failure, the peers may take
+            # any time to return. Deleting ``note`` makes a start forget the reboot.
             note = self._settings.data_dir / layout.FORCE_FLAG
             LOG.error(
                 "ignoring --force-new-cluster, which is left over from before this "

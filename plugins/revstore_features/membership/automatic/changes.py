@@ -4,6 +4,9 @@ A process asks the leader to add, promote or remove a member by sending a ``Prop
 its peer URL. The response says only whether the change was refused at once. The
 requester sees the result in the member list, at its next query.
 
+A ``Report`` is a process's description of itself. It has the process's
+``--initial-cluster`` and, as ``seats``, its member list.
+
 The first row that matches applies:
 
     finding                                          the change is
@@ -12,7 +15,7 @@ The first row that matches applies:
     the member list has changed since the request    refused
     it has a URL that may not join (``admission``)   refused
     it is a promotion, without ``may_promote``       refused
-    it concerns the leader itself                    left to the next leader
+    it concerns the leader itself                    put off: the leader hands over
     otherwise                                        proposed to Raft
 """
 
@@ -62,8 +65,10 @@ class ChangeHandler:
     def handle(self, own: Report, proposal: Proposal, *, may_promote: bool) -> str:
         """Begin a change, or return the reason against it. ``own`` is our report.
 
-        ``may_promote`` is False while this leader, if it lost its disk, would restore its
-        archive as a new cluster. Other voters could then go on as a second one.
+        Suppose that this leader started alone with ``--restore-if-empty``, and that its
+        archive does not show yet that others have joined. If it lost its disk, it would
+        restore the archive as a new cluster. The others, if they were voters, could go
+        on as a second cluster. ``may_promote`` is False until that danger has passed.
         """
         change = proposal.change
         if not own.is_leader:
@@ -73,7 +78,7 @@ class ChangeHandler:
         # again.
         if proposal.seats != own.seats:
             return "the member list has changed"
-        # A change of any kind can carry URLs.
+        # Check every kind of change, not only additions: any of them can carry URLs.
         if refusal := self._check_urls(own, change.peer_urls):
             return refusal
         if change.kind == MemberChangeKind.PROMOTE and not may_promote:

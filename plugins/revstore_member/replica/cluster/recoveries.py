@@ -1,13 +1,15 @@
 """Proposes additions to the cluster's record of restores and forced recoveries.
 
-The record is ``Recoveries``, and every member has a copy of it. There are two kinds of
-addition that a member must make before it serves:
+The record is ``Recoveries``, and every member has a copy of it. A member does not serve
+while one of these two additions is outstanding:
 
 - **The jump after a restore.** Clients may have seen later revisions than the restored
   one, so the store *jumps* to a much higher revision. That revision is taken from the
   clock, so members that each chose it during their own restore would disagree. The
   leader therefore proposes it, as the first request of its term.
-- **Uses of ``--force-new-cluster``** that only some members know of (``share``).
+- **Forced recoveries**, that is, uses of ``--force-new-cluster``, that only some
+  members know of (``share``). Members with different records could disagree on whether
+  they may serve.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ class RecoveryRecord(Component):
         """Add another record's forced recoveries to ours, and then to every member's.
 
         A starting member calls this if its peers' records differ from its own. That
-        happens if one has run a release that ignores the additions.
+        happens if a member has run an older release, which ignores these log entries.
         """
         add_forced_recoveries(self._store, other)
         self._must_share = True
@@ -131,11 +133,12 @@ class RecoveryRecord(Component):
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
-        # The restored store may first have been run by a release that lacks the record,
-        # and so has served without a jump. It must not jump now: members that still run
-        # that release would ignore the entry, and their revisions would differ from
-        # ours. The signs are a write, or a log ID, which a member publishes when it
-        # starts.
+        # An older release, which does not know the record, may have run the restored
+        # store first, and served without a jump. The store must not jump now: members
+        # that still run that release would ignore the entry, and their revisions would
+        # differ from ours. Two signs show that the store has run: a write since the
+        # restore, or a log ID in the member list. A starting member puts its log's ID
+        # there through the log, so in this release that comes after the jump.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

@@ -5,8 +5,9 @@ but *sets them aside*: it moves them to the subdirectory ``damaged``, which is c
 ``damaged.tmp`` until the move is complete. A *note* is a small file at the top of the
 directory, which stays readable when the log and the backend are not (``layout``).
 
-The log, the backend or all of ``member`` may be on another file system. Their files then
-go to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
+The subdirectory ``member`` has the log and the backend. Any of the three may be on
+another file system, from which files cannot be renamed into ``damaged``. They then go
+to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
 
 Invariants:
 
@@ -56,7 +57,7 @@ from revstore_member.replica.storage.snapshot_inbox import FileInbox
 LOG = logs.get(__name__)
 
 GROWTH = 1.5
-"""While an engine is being filled, it needs this multiple of its final size."""
+"""While a backend is being filled, it needs this multiple of its final size."""
 MOVING = f"{DAMAGED}.tmp"
 ELSEWHERE = ".damaged"
 
@@ -79,19 +80,20 @@ class RepairFiles:
         return cls(settings.data_dir, settings.wal_dir, settings.backend.name)
 
     def make_inbox(self) -> FileInbox:
-        """Return the file for snapshots, which deletes ``damaged`` if it needs the space."""
+        """Return the inbox for a peer's snapshots. It calls ``make_room`` for space."""
         return FileInbox(self._member / "snapshot.in", partial(make_room, self))
 
     def read_note(self, name: str) -> bytes | None:
         try:
             return (self._path / name).read_bytes()
-        except OSError:  # Some notes count by their mere existence.
+        except OSError:  # An unreadable note still counts: some only need to exist.
             return b"" if os.path.lexists(self._path / name) else None
 
     def write_note(self, name: str, content: bytes | None) -> None:
         with self._errors(f"write {name}"):
             if content is not None:
-                # On a full disk, at least the empty file can be created.
+                # Some notes only need to exist. On a full disk, the write may fail, but
+                # an empty file can usually still be created.
                 (self._path / name).touch(0o600)
                 write_file(self._path / name, content)
             else:
@@ -165,14 +167,16 @@ class RepairFiles:
             self.drop_damaged()
             make_durable(moving)
         # The manifest goes first, so that no start takes what remains for a whole member.
-        # The other three describe the data that moves, and must not apply to the new data.
+        # The other three files say that the old data is open, suspect or outdated. They
+        # must not apply to the new data.
         names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
         _move(data_dir, [data_dir / name for name in names], moving)
         make_durable(member)
         _make_target(member, moving / MEMBER)
         parts = {self.backend_path.name: self.backend_path, "wal": self._wal_path}
         places = {path.resolve() for path in parts.values()}
-        # With --wal-dir, a leftover "wal" here would collide with the real log.
+        # With --wal-dir, ``member`` may still have an unused "wal". Rename it, because
+        # the real log moves to that name in ``damaged``.
         if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
             (member / "wal").rename(member / "wal.unused")
         # Next goes everything in ``member`` but the backend and the log. That includes
@@ -201,15 +205,15 @@ def make_room(files: Files, is_received: bool) -> None:
     """Delete the files that a repair has set aside, if the new data needs their space.
 
     The inbox calls this before it receives a snapshot, and with ``is_received`` before
-    that is installed. So a repair needs room for only two of the three: old files,
-    snapshot and new backend.
+    it installs the snapshot. So the disk never needs room for the old files, the
+    snapshot and the new backend all at once.
     """
     if not (sizes := files.sizes()).damaged:
         return
     history = read_note(files, layout.HISTORY, History) or History()
     # Estimate the snapshot's size. The last repair has recorded what it expected, and
     # the damaged files are the next best guess. But this snapshot may come long after
-    # that repair, when the backend has grown.
+    # that repair, so use the backend's current size if that is larger.
     data_bytes = max(history.copy_bytes or sizes.damaged, sizes.backend)
     if is_received:
         needs = Sizes(backend=int(GROWTH * data_bytes) - sizes.backend)
@@ -272,8 +276,9 @@ def _lacks_member(data_dir: Path) -> bool:
     """Return whether there is no member, or only the remains of creating one."""
     if has_data(data_dir):  # It has a manifest.
         return False
-    # The directories of the log and of the backend each have an ``ID_FILE``. Without a
-    # manifest, they are a damaged member, unless ``UNFINISHED`` marks them as new.
+    # The directories of the log and of the backend each have an ``ID_FILE``. If one is
+    # there, this is a member that has lost its manifest, unless the file ``UNFINISHED``
+    # shows that its creation was interrupted.
     has_files = any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
     return not has_files or (data_dir / UNFINISHED).exists()
 
@@ -282,7 +287,7 @@ def _usage(directory: Path) -> Counter[int]:
     """Return the bytes that a directory's files take, by device."""
     usage = Counter[int]()
     for parent, children, names in os.walk(directory, followlinks=True):
-        # That directory is counted through its link in ``damaged``.
+        # Skip ``.damaged``, which is counted through its link in ``damaged``.
         children[:] = set(children) - {ELSEWHERE}
         for name in names:
             with suppress(OSError):  # An engine may delete it meanwhile.
