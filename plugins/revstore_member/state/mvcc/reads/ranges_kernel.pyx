@@ -17,7 +17,9 @@ from revstore.proto.field_tags cimport KV_CREATE, KV_KEY, KV_MOD, KV_VALUE, KV_V
 from revstore_member.state.mvcc.rows.formats cimport (
     DELETION_FLAG, NUMBER_BYTES, TERMINATOR_BYTES, prefix_size, put_prefix,
 )
-from revstore_member.state.mvcc.rows.runs cimport Row, Run, advance, begin, is_below, successor
+from revstore_member.state.mvcc.rows.runs cimport (
+    Row, Run, advance, begin, is_below, successor,
+)
 
 cdef enum:
     # A merge ends after this many keys without a live row.

@@ -12,7 +12,9 @@ from revstore.common.spans cimport (
     Span, Writer, blank, compare, crc32c, finish, is_missing, put_big_endian, put_byte,
     put_little_endian, put_span, put_varint, span_of, varint_size,
 )
-from revstore_member.state.mvcc.rows.formats cimport DELETION_FLAG, FLAG_BITS, NUMBER_BYTES
+from revstore_member.state.mvcc.rows.formats cimport (
+    DELETION_FLAG, FLAG_BITS, NUMBER_BYTES,
+)
 from revstore_member.state.mvcc.rows.runs cimport CHECKSUM_BYTES
 
 from revstore.common.gil import pause_if_due
