@@ -54,8 +54,8 @@ PROBE = "zz-revstore-probe"
 
 A proxy or a wrong endpoint may answer with status 200 and some other XML or HTML page.
 obstore finds no names in that page, and reports an empty bucket instead of an error. A
-listing that has this object must be from the real bucket. The name sorts last, so that
-listing has not been cut short either.
+listing that has this object must be from the real bucket. It is also complete, because
+listings are sorted by name, and this name sorts last.
 """
 CHECKSUM = {"checksum_algorithm": "sha256"}
 CHECKSUM_HEADER = "x-amz-checksum"

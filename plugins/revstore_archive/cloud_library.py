@@ -96,8 +96,9 @@ def _memory_file() -> tuple[IO[bytes], str]:
     if not hasattr(os, "memfd_create"):  # As in conda-forge's builds.
         raise OSError("no memfd_create")
     handle = os.memfd_create("obstore")
-    # The loader recognizes a library by its path. If an ancestor has loaded its copy as
-    # /proc/self/fd/5 too, we would get that one. So add a "./" for each ancestor.
+    # The loader reuses a library that it has already loaded from the same path. If an
+    # ancestor's copy was /proc/self/fd/5 too, we would get that copy, whose threads are
+    # gone. So make the path unique, with a "./" for each ancestor in ``_by_pid``.
     return open(handle, "wb"), f"/proc/self/fd/{'./' * len(_by_pid)}{handle}"
 
 

@@ -13,8 +13,8 @@ lost, no replay gets past it, so the range ends there, and the next base starts 
     ranges      [--------------]        [---]
 
 The leader may delete expired objects while these commands run, which would look like
-damage. But it deletes a base's header before the objects that the base needs. So a
-missing object is reported only if the header still exists (``has_expired``).
+damage. But it deletes a base's header before the base's parts and segments. So a
+missing object is reported only if that header still exists (``has_expired``).
 
 A *stand-in* base is no real backup, and has no parts or hashes. A new timeline has one
 until its first base is complete. Loading it rebuilds the state that the store began
@@ -122,7 +122,8 @@ def _find_limit(
     if is_segment_missing:
         if has_expired(archive, span.name, base):
             return None
-        # Old segments are merged into larger files. Report the name before any merge.
+        # The lost object may have been a merged file with many segments, whose name we
+        # cannot know. So report the name that this segment was first uploaded under.
         name = f"{span.name}/{single(next_number).path}"
         problems.append(str(archive.damaged(name, "is missing")))
     return _ReplayLimit(_last_moment(archive, span, files, problems), next_number)
@@ -130,9 +131,10 @@ def _find_limit(
 
 def _with_base(current: Range, base: BaseHeader) -> Range:
     """Count a base in a range, and extend the range to it if necessary."""
-    # A base is uploaded after its entries, but can still be beyond the range's end. The
-    # segment with its last entries may be lost, or the leader may have uploaded both
-    # after we read the span's end. The base's own moment can be restored all the same.
+    # The leader uploads the segments up to a base first, so the range normally includes
+    # the base already. It does not if the last of those segments is lost, or was
+    # uploaded after we read the span's end. But a base is a full copy, so its own
+    # moment can be restored without that segment.
     if base.position.index > current.last.position.index:
         current = current._replace(last=Moment(base.position, base.time_us))
     return current if base.is_stand_in else current._replace(bases=current.bases + 1)

@@ -10,9 +10,11 @@ the copy, which are its history as well.
 
 If an update of the file is lost, the member fails to recognize a segment of its own,
 and at worst starts a new timeline. So the file is not synced, and errors are ignored.
-The exception is ``was_outvoted``. If that were lost, the member would continue a span
-whose restore gives other data than its own. So while it is set, the file is synced, and
-a failed write is repeated.
+
+The exception is ``was_outvoted``, which says that the member's data has differed from
+the majority's. If that flag were lost, the member could continue a span that restores
+to the majority's data instead of its own. So while the flag is set, the file is synced,
+and a failed write is repeated.
 """
 
 from __future__ import annotations
@@ -59,8 +61,10 @@ class _Record(msgspec.Struct, frozen=True):
     span that it wrote to before.
     """
     restored_from: Origin | None = None
-    """The origin for a restored store's first timeline. Only a restore by an older
-    release puts it here; today's puts it into the store's data, as ``Restore.note``.
+    """The ancestry of a restored store, for the headers of its first timeline.
+
+    Only older files have it. A restore now puts it into the store's data instead, as
+    ``Restore.note``.
     """
     was_outvoted: bool = False
     """See ``UploadRecord.was_outvoted``."""
@@ -141,8 +145,8 @@ class UploadRecord:
             attempts=(),
             # The store has a timeline now, and each of its segments has the origin.
             restored_from=None,
-            # A member that was outvoted continues no span. So if it was, ``span`` is
-            # new, and its base backup has this member's data.
+            # After being outvoted, a member continues no span (``log_matching.py``). So
+            # if the flag was set, ``span`` is new, and its base has this member's data.
             was_outvoted=False,
         )
         self._save(record)

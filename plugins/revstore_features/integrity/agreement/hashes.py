@@ -9,9 +9,10 @@ Invariants:
 1. Hashing reads the whole store. So the pause after a comparison is ``PAUSE_FACTOR``
    times as long as this member spent hashing. Only a new mismatch is checked sooner.
 2. Writes go on during a comparison, so a healthy peer's revision need not equal ours.
-   But the peer first applies all that we had applied at the start. After its response,
-   we do a linearizable read, and so apply all that it had. Its revision must therefore
-   lie between ours at the start and ours at the end. So must its compact revision.
+   But before it hashes, the peer applies all that we had applied at the start. After
+   its response, we do a linearizable read, and so apply all that the peer had applied.
+   Its revision must therefore lie between ours at the start and ours at the end. So
+   must its compact revision.
 3. A healthy peer can differ briefly: if a store has no live keys, its hash changes
    while etcd deletes the compacted rows. So a peer's first mismatch is not recorded. It
    only causes another comparison.
@@ -87,7 +88,8 @@ class HashCheck:
         # - A peer that has compacted exactly there, as in an idle cluster, returns the
         #   hash that it cached during the compaction. That says nothing about its data
         #   now.
-        # So ask for ``CURRENT`` if we are idle, or were refused last time.
+        # So ask for ``CURRENT`` if we were refused last time, or are idle: without a
+        # write since the last comparison, or since the compact revision.
         is_idle = store.revision in (self._last_revision, store.compact_revision)
         revision = CURRENT if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision

@@ -137,9 +137,9 @@ class CopyCheck:
         if any(map(self._is_own, statuses)):
             responder = Responder.ITSELF
             # A clone of the original's whole machine may resolve the original's host
-            # name to itself. Only the peers can reveal that: they are connected to the
-            # original. But a peer that is down would delay the start, so ask them only
-            # if --initial-cluster-token has changed, which suggests a copy.
+            # name to itself, and so get its own response too. Its peers, however, are
+            # already connected to the original. Asking a peer that is down would delay
+            # the start, so ask only if a new --initial-cluster-token suggests a copy.
             if self._flags.has_new_token(self._recorded):
                 is_connected = await self._is_connected_elsewhere()
         elif any(map(self._is_original, statuses)):

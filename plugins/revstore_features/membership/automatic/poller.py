@@ -56,9 +56,9 @@ class PeerPoller:
         """Ask all known URLs, and return the report from each, or None.
 
         While this runs, we can learn of a new URL from a report, or from a peer's query
-        to us. That URL has not been asked, but is in the result with None, like a peer
-        that is down. If it were left out, an empty process could overlook a peer that
-        has data, and create a second cluster.
+        to us (through ``include``). That URL has not been asked, but is in the result
+        with None, like a peer that is down. If it were left out, a process without data
+        could overlook a peer that has data, and create a second cluster.
         """
         reports = await self.ask(sorted(self._urls))
         for report in reports.values():

@@ -101,7 +101,7 @@ class Files(Protocol):
         """Return the space that each part takes now."""
 
     def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
-        """Return the free space that is lacking for the parts to grow by ``needs``.
+        """Return how many more free bytes the parts need in order to grow by ``needs``.
 
         Without ``keep_damaged``, the space of ``damaged`` counts as free.
         """
