@@ -73,7 +73,8 @@ class Settings(NamedTuple):
 
     For example, obstore prefers ``AWS_ENDPOINT_URL_S3`` to the setting ``endpoint``. If
     that variable is set, this is ``{"AWS_ENDPOINT_URL_S3": endpoint}``. It is kept out
-    of ``config``, because obstore's ``from_url`` rejects such names.
+    of ``config``, because obstore's ``from_url`` rejects such names. ``cloud.py``
+    passes it to the client's constructor instead.
     """
     client: dict[str, Any]
     """The options of the HTTP client."""
@@ -233,8 +234,6 @@ def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
     The result has the form that obstore expects from a credential provider.
     """
     found: dict[str, Any] = {}
-    # If the URL names a Google account, obstore loads it, so we provide nothing. But
-    # obstore would prefer GOOGLE_BEARER_TOKEN, so that combination is rejected below.
     has_account = any(re.match("service_account|application_cred", n) for n in config)
     if scheme == "s3" and set(USER_KEYS[scheme]) <= set(config):
         found = {name: config[name] for name in USER_KEYS[scheme]}
@@ -246,6 +245,8 @@ def _credentials(scheme: str, config: dict[str, str]) -> dict[str, Any] | None:
     elif scheme == "az" and "sas_key" in config:
         found = {"sas_token": config["sas_key"]}
     elif has_account and "GOOGLE_BEARER_TOKEN" in os.environ:
+        # A Google account in the URL is left for obstore to load, but obstore would
+        # prefer this variable to it.
         raise ConfigError(
             "archive: GOOGLE_BEARER_TOKEN would replace the URL's account; unset it"
         )

@@ -30,7 +30,7 @@ SPARE_RECORDS = 10_000
 
 _MODE = 0o600
 _UNKNOWN_TERM = 0
-"""The term of a placeholder that ``_records_from`` yields for a hole in the file."""
+"""The term of a *placeholder*, a made-up record for entries that the file omits."""
 _FIELDS = struct.Struct("<QQQQq?")
 _CHECKSUM = struct.Struct("<I")
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
@@ -146,7 +146,7 @@ class CommitTimes:
 
 
 def _records_from(records: list[TimeRecord], index: int) -> Iterator[TimeRecord]:
-    """Yield the records from entry ``index`` on, with placeholders for the holes."""
+    """Yield the records from entry ``index`` on, and placeholders between them."""
     start = bisect_left(records, index, key=lambda record: record.last)
     for position in range(start, len(records)):
         record = records[position]

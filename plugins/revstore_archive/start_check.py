@@ -239,8 +239,9 @@ class StartCheck:
         matcher = self._matcher
         if not any(map(matcher.has_diverged, tails)):
             return None
-        # Some of the timelines may be a copy's. A copy that diverges starts a new
-        # family, so follow the family of the newest timeline that is known to be ours.
+        # The extra entries may be from a copy, which must not stop us. A diverged copy
+        # starts a new family, so only our own family counts. That is the family of the
+        # newest timeline that is known to be ours, or else of the newest one of all.
         known_own = (tail for tail in tails if matcher.relation(tail).is_own)
         family = next(known_own, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)

@@ -204,8 +204,8 @@ class Digests:
             schedule(partial(done, sums))
             return
         # Some changes are only in memory, and the running sums cover only the backend.
-        # So let the flush of these changes fill in ``sums``. It may also write later
-        # revisions, and subtracts those.
+        # So let the flush of these changes fill in ``sums``. If that flush also writes
+        # later revisions, ``KeySums.read`` subtracts their effect.
         store.layers.active.key_sums.append(sums)
         store.layers.active.dirty = True  # Otherwise, the flush might be skipped.
 

@@ -5,10 +5,10 @@ compares only logs, so it would not notice if one was migrated from other data. 
 therefore serves only once a majority of the voters is known to have the same data, by
 the checksums that ``DigestCheck`` compares.
 
-Until then, a leader sends no snapshot. That would replace the receiver's data with its
-own, and the two would then match even if the leader's is wrong. A lagging member may
-thus be unable to catch up and be compared. But every applied entry is in the logs of a
-majority, so enough members can do that without a snapshot.
+Until then, a leader sends no snapshot. The receiver would get the leader's data, and
+the two would match even if that data is wrong. Members are compared at the same log
+index, so one that needs a snapshot to catch up cannot be compared. But every applied
+entry is in the logs of a majority, and those members need no snapshot to reach it.
 """
 
 from __future__ import annotations

@@ -6,8 +6,10 @@ its data, it requests the status of the peers that it had at its last run.
 ``force_decision`` has the rules; this module does the I/O.
 
 The rules depend on the flag's *age*. It is *new* if the last start did not have it, and
-otherwise *left over*. They also depend on whether this process runs on a *copy* of a
-member's data directory. A copy always obeys the flag, to separate from the original.
+otherwise *left over*. A flag that is left over from before the machine's last reboot is
+ignored even if the peers are down: after a power failure, they may take any time to
+return. A process that runs on a *copy* of a member's data directory obeys the flag at
+any age, to separate from the original.
 """
 
 from __future__ import annotations
@@ -82,8 +84,8 @@ class ForceFlag:
             raise ConfigError(REFUSAL)
         if action is ForceAction.IGNORE:
             self._report_ignored(found.peers)
-            # Do not record this start. If the flag is from before the machine's last
-            # reboot, the next start must see that too, or it might obey the flag.
+            # The record has the boot ID at which the flag last took effect. With the
+            # current ID instead, the next start would miss a reboot, and might obey.
             self._force_record.keep_previous()
         return action is ForceAction.FORCE
 
@@ -126,8 +128,8 @@ class ForceFlag:
     def _report_ignored(self, peers: PeerState) -> None:
         if peers is PeerState.LOST:
             # The peers have no quorum, so the flag was ignored because this machine has
-            # rebooted since it took effect. After a power failure, the peers may take
-            # any time to return. Deleting ``note`` makes a start forget the reboot.
+            # rebooted since the flag took effect. ``note`` has the old boot ID, so
+            # deleting it makes the next start forget the reboot.
             note = self._settings.data_dir / layout.FORCE_FLAG
             LOG.error(
                 "ignoring --force-new-cluster, which is left over from before this "

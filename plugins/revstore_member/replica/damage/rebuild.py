@@ -13,8 +13,9 @@ follows these rules:
 
 1. Until the leader confirms that the fence is committed, the member acknowledges
    nothing. The fence is therefore on a quorum of other members, and every quorum
-   includes one of them. That one rejects a leader from an earlier term, and a candidate
-   that lacks the fence. So no forgotten vote or acknowledgement can complete a quorum.
+   includes one of them. They reject a leader from a term before the fence's, and a
+   candidate that lacks the fence. So a leader or candidate that has counted a forgotten
+   acknowledgement or vote cannot complete its quorum.
 2. From then on, it ignores leaders from terms before that of the confirmation. Their
    entries would mix with those that the current leader believes it has.
 3. It neither votes nor campaigns until it has applied the fence. Every committed entry
@@ -173,8 +174,8 @@ class Rebuild:
                 self.active = False
                 self._end_index = self._progress.applied
                 # The backend may have a mark that the log has lost entries, which would
-                # fail the next start. Clear it even if it is absent: ``is_durable``
-                # waits for a sync, and an idle store needs a write to sync.
+                # fail the next start. Make this write even if there is no mark:
+                # ``is_durable`` waits for a sync, which an idle store would not make.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)
