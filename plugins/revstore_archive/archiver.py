@@ -123,10 +123,11 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # If the archive has diverged, the report lists its revisions above
-        # ``shared_revision`` as missing here. That must exclude those that another
-        # process of this store may have uploaded: late entries, which we did not
-        # commit, and the contents of a snapshot, which arrives as an empty batch.
+        # If a diverged copy of this store has written to the archive, a message lists
+        # the archived revisions above ``shared_revision`` as the copy's. It must not
+        # list revisions that another process of this store may have uploaded. Those are
+        # in *late* entries, which an earlier process or another leader committed, and
+        # in a Raft snapshot, which arrives as an empty batch.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for dated in self._commit_times.with_saved_times(batch):

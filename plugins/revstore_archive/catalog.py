@@ -55,7 +55,7 @@ class Tail(NamedTuple):
     header: SegmentHeader
     """The header of that segment or, if it is damaged, of the last intact one."""
     is_intact: bool = True
-    """False if ``header`` is not that of segment ``number``'s own object."""
+    """False if the object of segment ``number`` is damaged or lost."""
 
     @property
     def timeline(self) -> str:
@@ -179,7 +179,7 @@ def is_empty(archive: Archive) -> bool:
 
 
 def next_span(archive: Archive, tail: Tail) -> str | None:
-    """Return the name for the span after ``tail``, or None if it exists already."""
+    """Return a name for the span after ``tail``'s, or None if a later span exists."""
     last = span_names(archive, tail.timeline)[-1]
     # A later folder without an intact segment is no span, but its number is used up.
     if last != tail.span and read_tail(archive, last) is not None:
@@ -273,7 +273,8 @@ def is_overtaken(archive: Archive, span: str, number: int) -> bool:
 
     A deposed leader may still be uploading while its successor writes to the same span.
     Pass the number of a segment that the caller has just written, or will write next.
-    The caller has not moved the head that far yet, so only a successor can have.
+    The caller has not put that number in the head yet. So if the head has that number
+    or a higher one, a successor wrote it.
     """
     return read_head(archive, span, []) >= number
 

@@ -25,7 +25,8 @@ from revstore_archive.segment_files import single
 def check_encryption(options: Options, newest: Tail) -> None:
     """Check that this member would not switch the archive to plaintext by accident.
 
-    ``newest`` is the last segment of the timeline that the member continues or follows.
+    ``newest`` is the last segment of the timeline that the member is about to continue.
+    If the member starts a new timeline, it is the last segment of an earlier one.
 
     Raises:
         ConfigError: the archive is encrypted, and the member has no key.

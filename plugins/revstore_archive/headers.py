@@ -121,12 +121,14 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     is_sealed: bool = False
     """True in the empty segment that closes a span. No segment may follow it."""
     has_peers: bool | None = None
-    """None in headers that lack the field. ``is_from_cluster`` covers that case."""
+    """True if the store had several members, and None in headers that lack the field.
+    Use ``is_from_cluster``, which covers that case.
+    """
     has_etcd_rules: bool = False
     """True if the entries were applied by etcd's rules, not by revstore's legacy ones.
 
-    Nothing here depends on it. But an older release may become the leader and merge these
-    segments, and it chooses the merged file's format by this field.
+    A restore ignores it. But an older release may become the leader and merge these
+    segments, and that release chooses the merged file's format by this field.
     """
     deployment: Deployment | None = None
     """The installation that writes the timeline. A writer that does not know the field

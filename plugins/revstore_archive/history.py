@@ -133,8 +133,9 @@ class ArchivedHistory(History):
     def _candidate_bases(self) -> Iterator[tuple[Span, BaseHeader]]:
         """Yield the bases that lead to the target, best first, each with its span."""
         yield from ((self._span, base) for base in self._bases)
-        # If no key changed after the target revision, a later span may have a base at
-        # that very revision. It is the last resort: it may have later leases or users.
+        # The store may have stayed at the target revision until a later span began.
+        # That span then has a base with the right keys. It is the last resort: it may
+        # have later changes to leases or users, which do not raise the revision.
         for span in self._spans[self._spans.index(self._span) + 1 :]:
             if span.timeline != self._span.timeline:
                 continue
@@ -184,12 +185,12 @@ class ArchivedHistory(History):
         try:
             reader.replay(replayer, self._should_stop, progress)
         except (ConfigError, DamagedObjectError) as exc:
-            # ``_advice`` tells users to restore to the time of the last intact entry.
-            # That restore looks one entry ahead to see whether it must stop, and so meets
-            # the damage again. It counts as a success, and the error becomes a warning.
-            # Any lost entry with the very same time is left out.
             if self._target.time_us != reader.moment.time_us:
                 return _Outcome.LOG_BROKEN, exc
+            # The target is the time of the last intact entry, as ``_advice`` suggests.
+            # The replay met the damage only because it looks one entry ahead to see
+            # whether it must stop. So the error becomes a warning. If a lost entry had
+            # the very same time, the result lacks it.
             error = exc
         is_reached = self._is_reached(reader)
         return _Outcome.REACHED if is_reached else _Outcome.LOG_BROKEN, error
@@ -246,7 +247,10 @@ class ArchivedHistory(History):
         return self._describe(reader)
 
     def _later_writes(self) -> str:
-        """Return a warning if the chosen timeline lacks later writes of its parent."""
+        """Return a warning if the chosen timeline lacks its predecessor's writes.
+
+        That happens if the old store kept running after its archive had been restored.
+        """
         origin = origins(self._spans).get(self._span.timeline, Origin())
         if origin.parent is None:
             return ""
@@ -308,8 +312,8 @@ class ArchivedHistory(History):
         family = by_timeline.get(self._span.timeline)
         up_to_chosen = self._eligible[: self._eligible.index(self._span) + 1]
         for span in reversed(up_to_chosen):
-            # Never suggest another store's data. Without an intact segment, however, the
-            # family is unknown.
+            # Do not suggest another store's data. But if the chosen timeline has no
+            # intact segment, its family is unknown, and any eligible span will do.
             is_related = family is None or by_timeline.get(span.timeline) == family
             if is_related and (found := self._advice(span)):
                 advice = found
@@ -325,6 +329,8 @@ class ArchivedHistory(History):
                 option = f"--to-time {format_time(moment.time_us)}"
                 if span.last and span.last.clock_steps:  # The time may be ambiguous.
                     option = f"--to-revision {moment.position.revision}"
+                # If the chosen span has no base, there may be no damage: the upload of
+                # its first base may be unfinished.
                 limit = "before the damage " if self._span.bases else ""
                 return (
                     f"the newest moment {limit}that can be restored is {moment}: use "

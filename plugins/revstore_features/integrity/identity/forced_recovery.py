@@ -6,23 +6,23 @@ survivor's log, so this member must find out by asking. It requests its peers' s
 before it serves, and again whenever a peer *rejects* it, that is, refuses its
 connection as that of a removed member.
 
-Rejections normally count toward stopping a member (``Removal``). But the removed
-members may have kept their quorum and served clients all along. That is a *split*, and
-stopping them would cause an outage. So a rejection's effect depends on its sender.
-``classify_peer`` uses the first row that matches:
+The danger is a *split*, in which both sides take writes. If a peer reports a recovery
+that removed this member, ``decide`` gives one of two answers:
 
-    the peer's status                 PeerKind         its rejections
-    --------------------------------  ---------------  -------------------------------
-    has a recovery that removed us    SURVIVOR         are ignored; ``decide`` says
-                                                       whether this member stops
-    lists us as a member              MEMBER           count
-    omits us, and this process has    SUSPECT          count unless a read has
-    been connected to it                               disproved them (see below)
-    omits us                          FORMER_MEMBER    count
+- The removed members had no quorum at the time, so the survivor has replaced their
+  cluster. This member stops, even if they have a quorum again. With
+  ``--auto-membership``, it joins the survivor, unless its log is ahead of the log that
+  the survivor began with.
+- They had a quorum, and have served clients all along. The split exists already, and
+  stopping would cause an outage. This member keeps serving, and logs an error.
 
-A survivor may also be unreachable, or have no record of its recovery. So if a rejection
-comes from a peer that is silent, or that this process was once connected to, a
-linearizable read checks whether our own cluster has removed us (``_verify_rejection``).
+Rejections normally stop a member too (``Removal``), so during a split they must be
+ignored. This member ignores those of two kinds of peers:
+
+1. A survivor, and the members that have joined it (``_handle_survivor``).
+2. A peer that may be a survivor, but cannot say so: it does not respond, or has no
+   record of its recovery. A read must first show that our own cluster has not removed
+   us (``_verify_rejection``).
 """
 
 from __future__ import annotations
@@ -63,12 +63,16 @@ REMINDER_S = 60.0
 
 
 class PeerKind(Enum):
-    """A responding peer's relation to this member; see the table above."""
+    """A responding peer's relation to this member. The first that fits applies."""
 
     SURVIVOR = auto()
+    """It reports a recovery that removed us."""
     MEMBER = auto()
+    """Its member list includes us."""
     SUSPECT = auto()
+    """Its member list omits us, although this process has been connected to it."""
     FORMER_MEMBER = auto()
+    """Its member list omits us, and this process has never been connected to it."""
 
 
 def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> PeerKind:
@@ -135,7 +139,10 @@ class RecoveryCheck:
         self._remind_at = -inf
 
     async def run_once(self, own: IdentityStatus) -> None:
-        """Ask the peers if there is a reason to. Raises: StorageError."""
+        """Request the peers' status, if that is due. ``own`` is this member's status.
+
+        Raises: StorageError.
+        """
         replica = self._replica
         self._once_connected |= own.connected
         if not self._must_ask():
@@ -152,6 +159,8 @@ class RecoveryCheck:
             sync_records(replica, statuses)
         responded = {status.member_id for status in statuses}
         # ``hearsay`` has the peers whose rejection our own log has not confirmed.
+        # A silent peer may be a survivor, and so may one that we were connected to (see
+        # ``classify_peer``).
         for peer in self._removal.hearsay:
             if peer in self._once_connected or peer not in responded:
                 self._verify_rejection(peer)
@@ -191,7 +200,7 @@ class RecoveryCheck:
         assert recovery is not None
         assert survivor.identity is not None
         # The members that have joined the survivor reject us too, so ignore its whole
-        # member list. Until it has replayed its log, that list may still have the
+        # member list. But a survivor that is still replaying its log may also list the
         # members that it removed. Those are in our cluster, so their rejections count.
         its_members = {member.id for member in survivor.members} - recovery.removed
         self._set_ignored(survivor.member_id, its_members)
@@ -226,9 +235,10 @@ class RecoveryCheck:
                 self._set_ignored(peer, {peer})
                 self._report_split(peer)
 
-        # Suppose that two of three members were down during the recovery. When they
-        # return, they elect a leader, and a read succeeds, yet they must stop. So the
-        # read counts only if we have had a quorum since before the first rejection.
+        # Suppose that two of three members were down, so the operator forced the third.
+        # When the two return, they elect a leader, and a read succeeds. Yet they must
+        # stop, or they would create a split. So the read counts only if we have had a
+        # quorum since before the first rejection, which was ``waited_s`` ago.
         if replica.leadership.majority_s() > self._removal.waited_s():
             replica.read(on_read)
             replica.shell.request_pump()  # Sends the queued read.

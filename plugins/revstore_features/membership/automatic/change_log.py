@@ -1,10 +1,10 @@
 """Logs each membership change that ``--auto-membership`` makes, and its requester.
 
 These requests arrive at the peer port, so the security log of the client port does not
-see them. Like that log, this one leaves out failed changes. They have no effect, and
-would fill the log, because a requester tries again each time that it polls its peers.
-Only one refusal concerns security: a process asks to join at a URL that is not allowed.
-The module ``changes`` logs that.
+see them. Like that log, this one leaves out changes that have certainly failed. They
+have no effect, and would fill the log, because a requester tries again each time that
+it polls its peers. Only one refusal concerns security: a process asks to join at a URL
+that is not allowed. The module ``changes`` logs that.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Tells a new ``--force-new-cluster`` from one that was left in the configuration.
 
-Only a new flag is the operator's choice; obeying a leftover one can split the cluster.
-So each start records in ``force-flag.json`` whether it had the flag. The decision that
-uses this is in ``revstore_features.integrity.identity.force_decision``.
+The flag removes all other members. Obeying it again at a later restart would split the
+rebuilt cluster, so a leftover flag normally takes effect only if the peers are down. To
+recognize a leftover, each start records in ``force-flag.json`` whether it had the flag.
+The rules are in ``revstore_features.integrity.identity.force_decision``.
 """
 
 from __future__ import annotations
