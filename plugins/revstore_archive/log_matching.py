@@ -35,14 +35,18 @@ class Relation(Enum):
     CONTIGUOUS = auto()
     """It is this member's, and the backlog has all entries after it."""
     GAP = auto()
-    """It is this member's, but cannot be continued. Either the backlog has dropped
-    entries after it, or a final segment has *sealed* it, or the member lacks its
-    encryption key, or a restore from it might not give this member's data.
+    """It is this member's, but cannot be continued, for one of these reasons:
+
+    - The backlog has dropped entries after it.
+    - A final segment has *sealed* it.
+    - The member lacks its encryption key.
+    - The member was *outvoted*: it applied the same entries as the majority of its
+      cluster, but a comparison found that its data differs.
     """
     DAMAGED = auto()
     """It is this member's, but its last segments are lost."""
     UNKNOWN = auto()
-    """It ends before the backlog begins, and the member has no record of it."""
+    """Its tail or a base is too old to compare, and the member has no record of it."""
     DIVERGED = auto()
     """It has entries that the member lacks."""
 
@@ -97,9 +101,9 @@ class LogMatcher:
             # The tail is older than the backlog, so only our record can vouch for it.
             if not self._uploads.has(tail.span, tail.header):
                 return Relation.UNKNOWN
-        # The segments are ours. But a copy of the store may have uploaded a base with
-        # writes of its own, and no segment for them. That base must not be restored
-        # with our entries on top.
+        # The segments are ours. But a copy of the store may have taken writes, and then
+        # uploaded a base before any segment with those writes. If we continued the
+        # span, a restore would replay our entries on the copy's data.
         bases = catalog.read_bases(self._archive, tail.span, problems=[])
         for base in bases:
             if not self._is_own_position(base.position, tail):
@@ -112,12 +116,13 @@ class LogMatcher:
         if has_lost_segments or not tail.is_intact:
             return Relation.DAMAGED
         has_other_key = body is None
+        # ``start_index`` may be stale. If the entries have been dropped since, the
+        # next upload notices that, and a new takeover follows (``segments.py``).
         has_dropped_entries = end.index < start_index
         if has_other_key or has_dropped_entries or tail.header.is_sealed:
             return Relation.GAP
-        # An outvoted member has applied the same entries as the majority, with another
-        # result. The operator may have kept its data with --force-new-cluster. This
-        # span would restore to the majority's data, so a new span and base are needed.
+        # The operator may have kept an outvoted member's data with --force-new-cluster.
+        # This span would restore to the majority's data, so a new base is needed.
         if self._uploads.was_outvoted:
             return Relation.GAP
         return Relation.CONTIGUOUS

@@ -135,9 +135,9 @@ class Maintenance:
                 break
             except (ConfigError, DamagedObjectError) as exc:
                 # A ConfigError means that no key decrypts an object. That prevents a
-                # restore just as damage does.
-                # A missing segment need not be lost: another leader may have merged it
-                # into a larger file. If the merged files have changed, check again.
+                # restore just as damage does. But a missing segment may only have been
+                # merged into a larger file by another leader. So list the merged files,
+                # and check again if they have changed.
                 if not chain.reload():
                     self._on_damage(state, chain, exc)
                     return False

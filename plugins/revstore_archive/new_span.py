@@ -160,10 +160,10 @@ def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     parent = origin.parent
     if parent and parent.revision == revision:
         return replace(origin, parent=replace(parent, is_start=True))
-    # With a parent at another revision, the restore has raised the revision (a *jump*),
-    # and a reader must do the same. But a reader repeats a restore's changes, the jump
-    # included, only if ``drops_nospace`` is set. An older release's restore did not set
-    # it, so that timeline gets no stand-in base.
+    # If the revisions differ, the restore has raised the revision (a *jump*),
+    # and a reader must do the same. A reader repeats the jump in one step with the
+    # restore's other change, the clearing of NOSPACE alarms. An older release's restore
+    # kept the alarms, so its jump cannot be repeated, and there is no stand-in base.
     if parent and parent.drops_nospace:
         parent = replace(parent, bumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

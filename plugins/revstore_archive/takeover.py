@@ -14,8 +14,8 @@ DIVERGED    it has entries that we lack             start a new timeline
 UNKNOWN     it ends too early to be compared        the same
 ==========  ======================================  ===============================
 
-If there is no such timeline, the leader also starts a new one. A new span begins with a
-new base backup.
+If no tail has one of its IDs, the leader also starts a new timeline. Every new span
+begins with a new base backup.
 
 A *family* is a group of timelines that form one history, such as a store's and that of
 its restored replacement. A *deployment* is an installation with its own cluster token.
@@ -28,8 +28,8 @@ Invariants:
    that a copy of the store cannot extend it. A DAMAGED span is the exception.
 3. A member without a key adds nothing to an encrypted archive (``encryption_check.py``).
 4. A member writes only to its own deployment's timelines (``deployments.py``).
-5. If a member starts with data that is older than its timeline, it writes nothing
-   (``start_check.py``).
+5. A member whose data was rolled back before its start writes nothing, unless the
+   operator has chosen that data with ``--force-new-cluster`` (``start_check.py``).
 """
 
 from __future__ import annotations
@@ -64,12 +64,13 @@ from revstore_archive.writer_state import PendingBase
 class Family(Enum):
     """The family of a new timeline, given an older one with the same store IDs.
 
-    A restore picks the newest timeline of one family, but asks if there are several.
+    A restore picks the newest timeline of a family. If the archive has several
+    families, the user must choose with ``--timeline``.
     """
 
     SAME = auto()
     SUCCESSOR = auto()
-    """A new family that replaces the old one, so a restore does not ask."""
+    """A new family that replaces the old one, so the user need not choose."""
     NEW = auto()
 
 
@@ -98,7 +99,7 @@ def choose_timeline(relations: Sequence[Relation]) -> int | None:
 def choose_family(
     relation: Relation, *, was_forced_here: bool, has_other_writers: bool
 ) -> Family:
-    """Return the family of a timeline that follows one with this relation.
+    """Return the family of a new timeline, given the relation of its predecessor.
 
     =========  =====================================================  =========
     DIVERGED   --force-new-cluster chose our data over that timeline  SUCCESSOR
@@ -111,8 +112,9 @@ def choose_family(
     if relation is Relation.DIVERGED:
         return Family.SUCCESSOR if was_forced_here else Family.NEW
     if relation is Relation.UNKNOWN:
-        # A single member would have recognized its own upload (``upload_record.py``).
-        # In a cluster, it is normal to have no record of an earlier leader's.
+        # Each member records only the uploads that it knows of (``upload_record.py``).
+        # In a cluster, an unknown tail is probably an earlier leader's. A store with a
+        # single member has no other leader, so the tail is probably a copy's.
         return Family.SAME if has_other_writers else Family.NEW
     return Family.SAME
 
@@ -237,7 +239,7 @@ class Takeover:
             newest = alternatives[0]
             check_encryption(self._options, past or newest)
             # Record where the newest one ends now. If it grows further, a restore knows
-            # that two stores ran at once, and asks which one is meant.
+            # that two stores ran at once, and makes the user choose.
             origin = replace(origin, seen=(newest.span, newest.number))
         if parent is None:
             # Either the store began empty, which ``Parent()`` stands for, or its first
@@ -253,8 +255,8 @@ class Takeover:
             self._report_predecessor(predecessor, new)
         elif last_written_span:
             # The member has archived before, but that timeline is gone. The archive's
-            # volume may only be unmounted. Keep the entries, so that the old timeline
-            # can go on without a gap if it returns.
+            # volume may only be unmounted. Keep the entries in memory even after their
+            # upload, so that the old timeline can go on without a gap if it returns.
             if self._backlog.keep_after is None:
                 self._backlog.keep_after = self._uploads.index
             self.warnings.missing_timeline(last_written_span)
@@ -262,9 +264,10 @@ class Takeover:
             self.warnings.restored_too_early(text)
         if (source := past or parent) and not may_continue(self._feed, source.header):
             self.warnings.other_deployment(source, new, self._feed.deployment.token)
-        # Warn if the archive also has another family, and count that in the metric of
-        # gaps. The family of a DIVERGED predecessor has had its warning above. After an
-        # UNKNOWN predecessor, warn but do not count: its report has counted a gap.
+        # If the archive also has another family, a restore needs --timeline, so warn.
+        # Skip the family of a DIVERGED predecessor, which has had its warning above.
+        # The warning adds to the metric of gaps, unless the report of an UNKNOWN
+        # predecessor has just done so (``is_counted``).
         relation = predecessor.relation if predecessor else None
         reported = past if relation is Relation.DIVERGED else None
         if other := _find_other_store(new, alternatives, tails, ignored=reported):
@@ -291,7 +294,8 @@ class Takeover:
         family = choose_family(
             relation,
             was_forced_here=self._was_forced_in_place_of(past),
-            # On an external log, members come and go without leaving a store ID.
+            # Each Raft member has a store ID. With an external log, such as PostgreSQL,
+            # all members share one, so the count says nothing.
             has_other_writers=len(feed.store_ids()) > 1 or not feed.has_local_log,
         )
         if family is Family.SAME:
@@ -313,7 +317,8 @@ class Takeover:
     def _was_forced_in_place_of(self, old: Tail) -> bool:
         """Return whether ``--force-new-cluster`` chose this data over a timeline's.
 
-        A forced store at other peer URLs does not count, because it may be a copy.
+        The flag counts only if this store has a peer URL at which the timeline was
+        written. Elsewhere, it may have been used to run a copy beside the original.
         """
         owner = old.header.deployment
         if owner is None or not shares_peer_url(owner, self._feed.deployment):

@@ -19,7 +19,8 @@ that matches:
     6  both its token and its URLs have changed                  a copy
     7  otherwise                                                 presumed the original
 
-In row 4, a running member ignores a responder that may itself be a copy (``copies``).
+A stale DNS record can lead the original to its copy. So for row 4, ``copies`` ignores a
+responder that this same check still keeps from connecting to its peers.
 
 A *clone* of the original's whole machine may resolve the original's host name to
 itself, and so receive its own request. A process that has peers counts as a clone if it
@@ -117,10 +118,11 @@ class CopyFindings(NamedTuple):
     is_alone: bool = False
     """The member list has no other member."""
     unlisted_urls_mean_copy: bool = False
-    """Turns on row 5. ``copies`` sets it whenever there is ``--force-new-cluster``.
+    """Turns on row 5. The two callers set it differently.
 
-    ``force_decision.runs_on_copy`` decides earlier whether to obey that flag, which may
-    be left over from a past start. It sets this only if the flag or the URLs are new.
+    ``copies`` sets it whenever there is ``--force-new-cluster``. ``force_decision``
+    runs earlier, to decide whether to obey that flag, which may be left over from a
+    past start. So it also requires that the flag or this process's URLs are new.
     """
     has_dialed_peers: bool = False
     """This process has begun to connect to its peers."""

@@ -56,9 +56,10 @@ class IdentityMonitor(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         replica = self._replica
-        # ``hearsay`` has the peers that reject this member as removed, although it has
-        # applied no such removal. Clients wait until the member either stops, or
-        # ``RecoveryCheck`` finds that those peers have split off, and ignores them.
+        # ``hearsay`` has the peers that refuse this member's connections as those of a
+        # removed member, although it has applied no removal. If they are right, the
+        # member will stop. If they have left a cluster that still has its quorum,
+        # ``RecoveryCheck`` takes them out of ``hearsay``. Until then, clients wait.
         is_rejected = bool(replica.membership.removal.hearsay)
         return self._recovery.has_asked and not replica.may_be_copy and not is_rejected
 
@@ -96,6 +97,7 @@ class IdentityMonitor(Component):
             own_recoveries=own,
             majority_s=replica.leadership.majority_s(),
             splits=record.splits,
-            # For ``record_sync``. All members have the same restores anyway.
+            # For ``record_sync``. The record also lists the store's restores from
+            # backups. Those are the same on all members, so they are left out.
             recoveries=replace(record, restores=()),
         )

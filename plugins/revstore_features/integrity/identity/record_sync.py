@@ -5,12 +5,15 @@ removes all others. Each member keeps a record of these, ``Recoveries``, and dec
 it whether it may serve. So members with different records could decide differently.
 Additions are replicated through the log, but the records can still differ:
 
-- A release without the record ignores those log entries. After an upgrade, the member
-  lacks them.
-- A member adds the facts from its own older files when it starts (``old_notes``).
+- Older releases have no such record, and skip the log entries that add to it. A member
+  that has skipped an entry still lacks the addition after its upgrade.
+- Some older releases kept the recoveries in local files. A starting member moves them
+  into its own record (``old_notes``), without a log entry.
 
-So a starting member merges its peers' records with its own, and proposes the result if
-any member lacks a part of it.
+So a member merges its peers' records with its own, and proposes the result if any
+member lacks a part of it. It does so whenever ``forced_recovery`` has requested the
+peers' status: at the start, after a peer has rejected it as removed, and while both the
+survivor and the removed members are serving.
 """
 
 from __future__ import annotations
