@@ -89,9 +89,10 @@ class Backlog:
         If a diverged copy has written to the archive, the revisions above this one are
         reported as writes that this store lacks.
 
-        ``SegmentUploader`` sets it to the end of the last uploaded segment. Another
-        leader or an earlier process may have uploaded the entries that it committed, so
-        ``Archiver`` advances it over those too. On a follower, that is every entry.
+        ``SegmentUploader`` sets it to the end of the last uploaded segment.
+        ``Archiver`` also advances it over late entries (see ``Changes.late``), because
+        the process that committed them may have uploaded them. On a follower, every
+        entry is late.
         """
         self.keep_after: int | None = None
         """If set, the entries after this index are kept even once uploaded.
@@ -233,7 +234,7 @@ class Backlog:
 
         That needs two things: the backlog has all entries after the segment, and where
         the two overlap, they are equal. An equal index and term does not prove that,
-        because a copy of the store uses the same ones for other requests.
+        because a diverged copy of the store uses the same numbers for other requests.
 
         If the segment cannot be read, pass an empty ``body`` to check only the header.
         """

@@ -17,8 +17,9 @@ the segments after it, just after each new base and then every
 
 A base is uploaded in parts. Its header goes last, so a base with a header is complete.
 
-A ``WriterState`` lasts for as long as this member writes to one span. An upload is
-abandoned as soon as the state that it began with has ended or been replaced.
+Only the *writer*, the leader that uploads the segments, takes bases. Its
+``WriterState`` lasts for as long as it writes to one span. An upload is abandoned as
+soon as the state that it began with has ended or been replaced.
 """
 
 from __future__ import annotations
@@ -60,9 +61,8 @@ get one base after another.
 class _WriterStoppedError(Exception):
     """Abandons an upload, because the member no longer writes to that span.
 
-    The member may have begun another span. A shutdown must then wait for that span's
-    base, but stops waiting if ``step`` raises a non-transient error. So ``step``
-    suppresses this one.
+    ``step`` suppresses it. The member may have begun another span, whose base a
+    shutdown must wait for. A non-transient error from ``step`` would end that wait.
     """
 
 
@@ -179,7 +179,8 @@ class BaseUploader:
         header = tail.header
         if header.end.index <= newest.position.index:
             return False
-        # The age is measured at the last change, so an idle store uploads nothing.
+        # The base's age is measured up to the last uploaded entry, not up to now. So no
+        # base becomes due while the store is idle.
         # Without abs(), a base that a wrong clock has dated next year would put off the
         # next one until then.
         age_s = abs(header.time_us - newest.time_us) / 1e6

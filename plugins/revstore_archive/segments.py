@@ -11,8 +11,9 @@ These invariants make that safe:
 1. A segment is named by its number, and created with a conditional write. So one of two
    writers fails, and reads the tail again. But old segments are merged into larger
    files and deleted, so a stale writer can find a used number free. Only segments below
-   the head are merged. So a writer reads the head after each upload, and treats it as a
-   conflict if the head has already reached the new segment's number.
+   the head are merged, so the head is then beyond that number. A writer therefore reads
+   the head after each upload. It has not put the new number there itself, so a head
+   that has reached that number is a conflict.
 2. Only committed entries are uploaded, so a deposed leader's segments are correct too.
 3. A follower writes nothing, except for its last upload after losing the leadership.
 """
@@ -206,10 +207,9 @@ class SegmentUploader:
         self._starter.close_startup_backup()
         continues_span = first_base is None
         if continues_span:
-            # While the archive's volume is not mounted, uploads go to the empty mount
-            # point. The backlog keeps those entries (``keep_after``), to upload them
-            # again once the volume is back. We have found an existing span, so normal
-            # trimming can resume.
+            # If an earlier takeover found our uploads gone, the backlog has been
+            # keeping its entries, in case the archive's volume was only unmounted. We
+            # have now found a span to continue, so it can drop uploaded entries again.
             self._backlog.keep_after = None
         state = self.writer_state
         # A conflict can turn out to be our own upload, whose response was lost. The
@@ -230,10 +230,11 @@ class SegmentUploader:
         """Record that a segment is archived, and part of this member's history."""
         state.tail = tail
         self.uploads.confirm(tail.span, tail.header)
-        # The timeline's age passes from leader to leader, because retention goes by it.
+        # Backups expire by an age that leaders count on their monotonic clocks. The
+        # header may be an earlier leader's, so continue from the age that it records.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
-        # Only the warning about a diverged copy reads this, to say where it diverged.
+        # Only messages read this, to list the archived revisions that this store lacks.
         self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
@@ -389,9 +390,10 @@ def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
 
     A *late* entry was committed by another leader or an earlier process, perhaps long
     before its recorded time. A restore to a time warns if it stops just before a late
-    entry, because it may lack a change. An empty entry changes nothing, so it is kept
-    only if the next entry is kept, or is in the next segment. With ``-`` for an empty
-    entry, ``x`` for a request, and brackets around the late ones::
+    entry, because it may lack a change. An empty entry changes nothing, but a restore
+    that stops before it also omits the entries after it. So its offset is kept only if
+    the next entry's is kept, or if it ends the segment. With ``-`` for an empty entry,
+    ``x`` for a request, and brackets around the late ones::
 
         [- x -] x    keeps offsets 0 and 1, but not 2
     """

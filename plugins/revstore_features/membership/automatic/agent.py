@@ -71,8 +71,9 @@ class MembershipAgent(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         member = self._replica.cluster.member(self._replica.member_id)
-        # A new member waits until the voters are a majority of its roster. One that has
-        # served before need not. It is known by its client URLs, which it published.
+        # A founder that served alone would acknowledge writes that only its disk has.
+        # So a new member waits until it votes, and the voters number more than half of
+        # its roster. A member has served before if it has published its client URLs.
         has_served = member is not None and bool(member.member_attributes.client_urls)
         return has_served or decision.may_begin_serving(self.describe())
 
@@ -174,9 +175,9 @@ class MembershipAgent(Component):
         restores its archive as a new cluster, while B and C, if they are voters, go on
         as another.
 
-        A refuses that restore if the archive shows that it has peers. Until the archive
+        That restore is refused if the archive shows that A has peers. Until the archive
         shows that, ``would_restore_alone`` returns True, and B and C stay learners. For
-        a member with other flags than A's, ``would_restore_alone`` is None.
+        a member whose flags cannot lead to that restore, the argument is None.
         """
         if self._would_restore_alone is not None:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)

@@ -5,9 +5,10 @@ but *sets them aside*: it moves them to the subdirectory ``damaged``, which is c
 ``damaged.tmp`` until the move is complete. A *note* is a small file at the top of the
 directory, which stays readable when the log and the backend are not (``layout``).
 
-The subdirectory ``member`` has the log and the backend. Any of the three may be on
-another file system, from which files cannot be renamed into ``damaged``. They then go
-to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
+The log and the backend each have a directory, by default in the subdirectory
+``member``. Any of these three directories may be on another file system, from which
+files cannot be renamed into ``damaged``. Its files then go to its own subdirectory
+``.damaged``, and ``damaged`` has a link to that.
 
 Invariants:
 
@@ -135,7 +136,8 @@ class RepairFiles:
     def set_aside(self, *, keep_log: bool) -> None:
         """Move the files. Raises: LockedError if the directory is in use.
 
-        With ``keep_log``, the caller must have the log open, and so holds the lock.
+        With ``keep_log``, only the backend moves, and the directory's lock is not taken
+        here. The caller must have the log open, and so already holds that lock.
         """
         with self._errors("set the files aside"):
             if keep_log:

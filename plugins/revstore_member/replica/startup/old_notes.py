@@ -8,14 +8,14 @@ cluster replicates. An older directory has up to three files (*notes*) instead:
     The recoveries in which this member was the survivor. They go into
     ``Recoveries.forced``.
 ``outlived.json``
-    The times of former peers' recoveries during which our cluster kept its quorum; a
-    recovery's time is its ID. A member normally stops serving when it learns that a
-    survivor has removed it. For these recoveries it keeps serving, even after a
-    restart. They go into ``Recoveries.splits``.
+    A member normally stops serving when it learns that a survivor has removed it. But
+    if its cluster has kept a quorum without the survivor, it keeps serving, even after
+    a restart. This file lists the recoveries for which that was so, by their times,
+    which serve as IDs. They go into ``Recoveries.splits``.
 ``member/archive.json``
-    Its field ``is_forced`` means that the operator added the flag to keep this data,
-    although the archive (the continuous backup) had later writes. It becomes a recovery
-    with ``is_chosen``, so that those writes do not keep the member from starting.
+    Its field ``is_forced`` means that the operator used ``--force-new-cluster`` to keep
+    this data, although the archive (the continuous backup) had later writes. It becomes
+    a recovery with ``is_chosen``, so that the member can start despite those writes.
 
 The conversion changes only this member's record. The peers get the additions from
 ``revstore_features.integrity.identity.record_sync``.
