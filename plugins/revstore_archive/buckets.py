@@ -122,8 +122,9 @@ def stat_by_pages(
     while wanted:
         # The page excludes the name that it starts after, so pass a slightly lower one.
         page = page_after(wanted[0][:-1])
-        # A path up to ``settled`` is either in the page, or missing. So that the loop
-        # ends, the first path counts as missing even if a full page ends before it.
+        # A path up to ``settled`` is either in the page, or missing. Other names could
+        # fill the page before the first path. That path then counts as missing too, or
+        # the loop would request the same page forever.
         is_last_page = len(page) < PAGE_NAMES
         settled = wanted[-1] if is_last_page else max(wanted[0], *page)
         while wanted and wanted[0] <= settled:

@@ -113,7 +113,7 @@ def _own_timelines(
 
     def own_unrecorded(after: str = "") -> set[str]:
         """Return our unrecorded timelines that are newer than timeline ``after``."""
-        # Each timeline's last span that has a base, or may have had one.
+        # Each timeline's last span that has a base, or has damage that may hide one.
         last_spans = {
             span.timeline: span for span in spans if span.bases or span.problems
         }
@@ -199,7 +199,7 @@ def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) 
 def _check_one_deployment(
     archive: Archive, spans: list[Span], target: Target, problem: str
 ) -> None:
-    """Raise ConfigError if several deployments have the target (rule 3)."""
+    """Raise ConfigError if several deployments have reached the target (rule 3)."""
     fitting = [span for span in spans if _fits(span, target)]
     has_several_tokens = len(_distinct_tokens(fitting)) > 1
     if has_several_tokens or _has_unrecorded_deployment(archive, fitting):
@@ -229,8 +229,8 @@ def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
 def _fits(span: Span, target: Target) -> bool:
     """Return whether a span's store reached the target, and did not start after it.
 
-    The user may mean any store that fits. That holds even if the retention has deleted
-    the target, so that another store's data is not silently restored instead.
+    The user may mean any store that fits. A store still fits if the retention has
+    deleted the target. Otherwise, a restore could silently take another store's data.
     """
     # A restored store's own history begins at the revision that it was restored to.
     inherited = span.last.origin.revision if span.last else 0

@@ -61,9 +61,9 @@ class Retention:
         kept_us = int(options.retention_s * 1e6)
         if not kept_us:
             return  # Everything is kept.
-        # The cutoff by each of the two clocks (invariant 2). For a downtime between
-        # two processes, the stopwatch has to trust the wall clock, up to ``margin_us``.
-        # So keep that much more.
+        # The cutoff by each of the two clocks (invariant 2). No monotonic clock spans a
+        # restart, so the stopwatch takes the downtime from the wall clock. That can add
+        # up to ``margin_us`` too much, so keep the data for that much longer.
         elapsed_cutoff_us = stopwatch.elapsed_us() - stopwatch.margin_us - kept_us
         cutoff_us = now_us() - kept_us
         has_new_base = newest is not self._applied_to
@@ -121,7 +121,8 @@ def delete_unfinished(
 ) -> None:
     """Delete the parts of bases that have no header.
 
-    Their upload was abandoned, or they have expired. It spares the base whose ID
+    An upload writes the header last, so these bases were abandoned, or have expired.
+    But a running upload has no header yet either. So this spares the base whose ID
     ``uploading`` returns, and all IDs from ``before`` on.
     """
     # Look at the parts first, then at the running upload, and at the headers last. In
@@ -141,8 +142,8 @@ def _delete_before(archive: Archive, span: Span, kept: BaseHeader) -> None:
     """Delete a span's bases before ``kept``, and the segments that only they need."""
     name = span.name
     older = [each for each in catalog.base_ids(archive, name) if each < kept.id]
-    # This function deletes headers, then segments, then parts. If neither headers nor
-    # parts are left before ``kept``, no segments are, so skip their long listing.
+    # This function deletes headers, then segments, then parts. So if the older bases'
+    # headers and parts are gone, their segments are too. Skip that long listing then.
     if not older and catalog.started_bases(archive, name)[:1] == [kept.id]:
         return
     archive.bucket.delete(f"{name}/bases", older)
@@ -164,7 +165,8 @@ def _delete_span(archive: Archive, span: str) -> None:
 def _delete_segments(archive: Archive, span: str, before: float) -> None:
     """Delete the segments below a number, and the marks that point to them.
 
-    A *mark* takes the place of the span's head in a bucket that forbids overwrites.
+    A span's *head* has the number of a recent segment. If a bucket forbids overwrites,
+    each new number goes into a new object instead, a *mark*.
     """
     marks = [numbered(n) for n in catalog.read_marks(archive, span) if n < before]
     archive.bucket.delete(f"{span}/marks", marks)

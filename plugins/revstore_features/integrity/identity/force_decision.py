@@ -113,7 +113,7 @@ def runs_on_copy(
 
     A copy always obeys ``--force-new-cluster``. Mistaking the original for a copy would
     thus split the cluster at an ordinary restart, if the flag is left over. Two signs
-    of a copy can mislead, so they count only if the operator has just changed a flag:
+    of a copy can mislead, so they count only just after a change of the configuration:
 
     1. A peer has a connection to our member ID. This counts if the flag is new.
     2. The peers list our ID with URLs, and none is ours. This counts if the flag is
@@ -126,7 +126,7 @@ def runs_on_copy(
     if is_connected and is_flag_new:
         return True
     # Sign 2. An original can show it too: 'member update' changes only the member list,
-    # so the member's flags may keep the old URLs for good.
+    # so the member's configuration may keep the old URLs for good.
     listed_urls = frozenset(
         url
         for status in statuses

@@ -27,7 +27,8 @@ these rules (docs/design/auto-membership.md):
    still rely on. So it acknowledges nothing until the others have committed an entry
    with its new log's ID, and votes only once it has applied that (``damage.rebuild``).
 6. A learner is promoted only once it has caught up, and that progress is on its disk.
-   Otherwise, it would raise the quorum while rule 5 may still keep it from voting.
+   Otherwise, a crash could undo the progress. The member would then count towards the
+   quorum's size, while rule 5 keeps it from voting.
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it. A
    mere restart never shrinks the cluster.
@@ -193,8 +194,9 @@ def silent_urls(own: Report, survey: Survey) -> list[str]:
 def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
     """Return whether there was a moment at which all peers were empty (rule 4).
 
-    A single survey does not show that. B may respond as empty and then join C, and C
-    may lose its disk before it responds. Both have reported no data, yet B has it.
+    The caller checks that the newest survey finds them all empty, but that is not
+    enough. B may respond as empty and then join C, and C may lose its disk before it
+    responds. Both have reported no data, yet B has it.
 
     A process that gets data never reports its nonce again. So if consecutive surveys
     find the same nonces, these processes were all empty in between.

@@ -20,8 +20,8 @@ One is not enough. If we remove a process that is still joining, it asks to be a
 again, and must be removed again.
 """
 ALL_EMPTY_SURVEYS = 2 * decision.EMPTY_SURVEYS
-"""If this many surveys in a row find only *empty* members, which have no data, they are
-not expected to create a cluster any more.
+"""Without ``awaits_founding``, give up after this many surveys in a row that find only
+*empty* members, which have no data.
 """
 
 

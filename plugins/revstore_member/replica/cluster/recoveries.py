@@ -8,8 +8,9 @@ while one of these two additions is outstanding:
   clock, so members that each chose it during their own restore would disagree. The
   leader therefore proposes it, as the first request of its term.
 - **Forced recoveries**, that is, uses of ``--force-new-cluster``, that only some
-  members know of (``share``). Members with different records could disagree on whether
-  they may serve.
+  members know of (``share``). Each one splits the store's history in two. A member that
+  meets the other side decides by its record whether it may still serve, so members with
+  different records could disagree.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class RecoveryRecord(Component):
         """Add another record's forced recoveries to ours, and then to every member's.
 
         A starting member calls this if its peers' records differ from its own. That
-        happens if a member has run an older release, which ignores these log entries.
+        happens if a member has run an older release, which ignores logged additions.
         """
         add_forced_recoveries(self._store, other)
         self._must_share = True
@@ -137,8 +138,9 @@ class RecoveryRecord(Component):
         # store first, and served without a jump. The store must not jump now: members
         # that still run that release would ignore the entry, and their revisions would
         # differ from ours. Two signs show that the store has run: a write since the
-        # restore, or a log ID in the member list. A starting member puts its log's ID
-        # there through the log, so in this release that comes after the jump.
+        # restore, or a log ID in the member list. Each starting member proposes its
+        # log's ID for that list. A leader that knows the record proposes the jump
+        # first, so an ID without a jump shows that an older release has led.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

@@ -8,14 +8,17 @@ one term could have two leaders. So it first asks the leader to commit the *fenc
 entry that *publishes* the new log's ID: it records the ID in the member list.
 
 The caller acknowledges nothing until the leader confirms that the fence is committed.
-So the fence is on a quorum of other members. They reject any candidate that lacks it,
-including one that has counted a forgotten vote. ``rebuild`` has the caller's rules.
+So the fence is on a quorum of other members, and every quorum includes one of them.
+That member rejects a candidate that lacks the fence. A candidate that has counted a
+forgotten vote does lack it, because its campaign began before the fence existed.
+``rebuild`` has the caller's rules.
 
 The leader takes the first step that applies. If that is a proposal, it starts over once
 the proposal has been applied:
 
     finding                                  step
     ---------------------------------------  ----------------------------------------
+    the ID is not that of a replacement log  refuse
     the caller is unknown, or we don't lead  refuse
     the new log's ID is not published        propose the fence
     the caller has a CORRUPT alarm           propose to clear the alarm
@@ -111,9 +114,9 @@ class RebuildService:
     def _serve_fence(self, sender: int, body: bytes, respond: OnResponse) -> None:
         """Take the next step for a fence. Each applied proposal leads back here."""
         log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
-        # A repair gives the new log a marked ID, and the mark makes its member abstain
-        # until it has applied the fence. Without the mark, the member could vote while
-        # it still lacks entries that it once acknowledged.
+        # A repair gives the new log an ID with a special prefix, which makes its member
+        # abstain until it has applied the fence. With any other ID, the member could
+        # vote while it still lacks entries that it once acknowledged.
         if not is_replacement(log_id):
             respond(errors.bad_request("not the ID of a replacement log"))
             return
