@@ -1,11 +1,13 @@
 """Keeps ``--to-time`` right when a leader's wall clock is set back.
 
-Entries are stored with the times that the leader's clock showed. If those times were
-forced to increase, one entry dated next year would give its date to all later entries.
-So the leader records each *step* back instead (``order_times``). Between two steps,
-times never decrease; that stretch is a *pass*. If the clock is set back from 10:30 to
-10:00, then 10:15 occurs in two passes, and a restore to that time must pick one of them
-(``resolve_time``).
+Entries are stored with the times that the leader's clock showed. A restore stops before
+the first entry that is later than the wanted time, so it needs the times in order. But
+if they were forced to increase, one entry dated next year would give its date to all
+later entries. So the leader records each *step* back instead (``order_times``).
+
+Between two steps, times never decrease; that stretch is a *pass*. If the clock is set
+back from 10:30 to 10:00, then 10:15 occurs in two passes, and a restore to that time
+must pick one of them (``resolve_time``).
 
 A *timeline* is one store's history in the archive, and a *span* is a section of it
 without gaps, with *base backups* from which a restore can start.
@@ -130,8 +132,9 @@ def _between(
             for base in span.bases
             if base.position.index < indexes.stop
         ]
-        # A span without such a base is of no use to this pass. The last pass keeps it
-        # anyway, so that a restore can report that its base is missing.
+        # A restore needs a base from before the pass's end, so drop a span without one.
+        # The last pass keeps the span anyway, so that a restore can report the missing
+        # base.
         if bases or end is None:
             narrowed.append(span._replace(bases=bases, time_indexes=indexes))
     base_times_us = [base.time_us for span in narrowed for base in span.bases]

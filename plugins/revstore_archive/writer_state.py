@@ -1,8 +1,8 @@
 """The state that the archiver's threads share while their member is the writer.
 
 The *writer* is the leader that uploads to a *span*: a series of numbered *segments* of
-log entries, with *base backups* to replay them on. Each field is assigned by one thread
-only, so there is no lock.
+log entries, with *base backups* to replay them on. Each field is assigned by one class
+only, and never by two threads at once, so the state has no lock of its own.
 """
 
 from __future__ import annotations
@@ -48,9 +48,10 @@ class WriterState:
     head: int = NO_HEAD
     """The number of a recent segment, as stored in the span's ``head`` object.
 
-    A merge deletes segments, so a deposed leader could upload one of their numbers
-    again. It notices that only if the head has reached the number. So only segments
-    before the head are merged.
+    A deposed leader's upload normally fails, because its successor has taken the
+    segment's number. But a merge deletes segments, which frees their numbers. So only
+    segments before the head are merged, and a leader reads the head after each upload.
+    If the head has reached the new segment's number, another leader was there first.
     """
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
@@ -61,7 +62,8 @@ class WriterState:
     deposed_at: float = inf
     """The monotonic time at which the member was first seen not to lead, or ``inf``.
 
-    A deposed leader uploads once more. That is retried only for a while from this time.
+    A deposed leader makes one last upload of its waiting entries. After a transient
+    error, it retries until ``segments.DEPOSED_RETRY_S`` after this time.
     """
 
     # Written by ``BaseUploader``.
@@ -72,10 +74,10 @@ class WriterState:
     unchecked_since_us: int | None = None
     """The Unix time since which the span is not known to be restorable.
 
+    None if the last check of the base and its segments (``chain.py``) has passed.
+    Otherwise, the lag metric counts from this time, and a shutdown waits for a check.
     ``SegmentUploader`` passes the first value to the constructor: usually the time of
-    the member's election. It is None while the last check of the base and its segments
-    (``chain.py``) has passed. Otherwise, the lag metric counts from this time, and a
-    shutdown waits for a check.
+    the member's election.
     """
     broken_base: BaseHeader | None = None
     """A base for which that check has failed. ``BaseUploader`` then takes a new one."""

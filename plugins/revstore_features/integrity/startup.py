@@ -43,9 +43,9 @@ class ForceCheck(Preparation):
         record = self._record = ForceRecord.of(settings)
         if settings.force_new_cluster and not await self._may_force(settings, record):
             settings = replace(settings, force_new_cluster=False)
-        # A member normally refuses to start if its archive has writes that it lacks. A
-        # new flag shows that the operator has chosen this data anyway; a leftover does
-        # not.
+        # A member normally refuses to serve if its archive (the continuous backup) has
+        # writes that the member lacks. A new flag shows that the operator gives up
+        # those writes; a leftover flag does not.
         return replace(opening, settings=settings, is_force_chosen=record.is_new)
 
     def on_opened(self) -> None:

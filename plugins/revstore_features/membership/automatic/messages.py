@@ -56,8 +56,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     nonce: int = 0
     """A random number that identifies a process until it runs as a member; then 0.
 
-    If two surveys get the same nonce, they have reached the same process. It has not
-    restarted or become a member in between, so it cannot have had data and lost it.
+    A peer that is empty in two surveys may have had data in between, and lost it. The
+    same nonce in both rules that out: the process has neither restarted nor become a
+    member (``decision.is_confirmed``).
     """
     is_empty: bool = False
     """Its data directory has no data, and no sign that it ever had any.

@@ -79,8 +79,9 @@ class Newcomer(PeerHandler):
     ) -> None:
         """``nonce`` is a random number other than 0, which identifies this process."""
         self._files = files
-        # To *found* is to create the cluster. --force-new-cluster does not prevent it:
-        # if all members are empty, there is no data to keep, so the flag is a leftover.
+        # To *found* is to create the cluster. That is allowed even with
+        # --force-new-cluster, which asks to keep existing data. It happens only if all
+        # members are empty, so the flag must be left over from an earlier recovery.
         self._may_found = settings.initial_cluster_state == "new"
         # A cluster is created only if all processes report ``is_empty``. So do not
         # report that if the directory once had a member, whose cluster exists.

@@ -10,8 +10,9 @@ requests, and peers ignore these if the ID differs from the published one.
 A repair gives a member an empty *replacement log*, whose ID has a special prefix. The
 leader publishes that ID, but a lagging peer still has the old one, and would ignore the
 member's votes even after the repair. So peers accept any ID with the prefix, and the
-member itself abstains until it has applied the entry that publishes its new ID. That
-entry follows all committed entries that the lost log had acknowledged (``rebuild``).
+member itself abstains until it has applied the entry that publishes its new ID. Every
+committed entry that it once acknowledged precedes that entry, so its log is then
+complete again (``rebuild``).
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
 def has_published(wal: Wal, applied: int, log_id: int) -> bool:
     """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
 
-    If so, the log has caught up, and the member only has to apply it. That is enough to
-    allow ``--force-new-cluster``, although ``is_rebuilding`` still returns True.
+    If so, a replacement log is complete, although ``is_rebuilding`` returns True until
+    that entry is applied. A complete log is enough to allow ``--force-new-cluster``.
     """
     index = max(applied + 1, wal.first_index())
     while index <= wal.last_index():
@@ -103,8 +104,8 @@ def make_publication(member: membership_pb2.Member, log_id: int) -> Publication:
     request = Publication(
         member_ID=member.ID,
         member_attributes=member.member_attributes,
-        # This field selects how the cluster applies entries. Its default, ``LEGACY``,
-        # is itself a choice, so it must be set.
+        # This field can switch the rules by which the cluster applies later entries.
+        # Left unset, it would mean ``LEGACY``, and not "no change".
         rules=Publication.UNCHANGED,
     )
     request.member_attributes.log_id = log_id

@@ -67,16 +67,16 @@ class IdentityStatus(msgspec.Struct, frozen=True):
 
     A recovery's ID is its ``unix_time``.
 
-    Suppose that B and C go on (step 5), and later both restart. ``majority_s`` begins
-    at 0 again, so they would seem to have been down during the recovery, and would
-    stop. They therefore add its ID to ``Recoveries.splits``, and report it here.
+    Suppose that B and C go on (step 5), and later restart together. ``majority_s``
+    begins at 0 again, so they would seem to have been down during the recovery, and
+    would stop. They therefore add its ID to ``Recoveries.splits``, and report it here.
     """
     has_confirmed_forcings: bool = True
     """Always True; only peers on a release without ``recoveries`` read it.
 
-    It says that the removals of all ``own_recoveries`` are in the survivor's log. The
-    survivor still lists the removed members until it has replayed that log. Without
-    this field, an older peer would ignore the recovery as long as it is listed.
+    A survivor still lists the removed members until it has replayed its log. An older
+    peer that finds itself in that list would ignore the recovery. This field tells it
+    that the removals of all ``own_recoveries`` are already in the survivor's log.
     """
     recoveries: Recoveries | None = None
     """All forced recoveries that this member knows of; None in a release without them.
