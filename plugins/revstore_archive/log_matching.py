@@ -108,7 +108,8 @@ class LogMatcher:
         for base in bases:
             if not self._is_own_position(base.position, tail):
                 # Before the backlog's start, we have no entries to prove a difference.
-                is_in_backlog = base.position.index > start_index
+                # That start may have moved while the bases were read.
+                is_in_backlog = base.position.index > backlog.start_index
                 return Relation.DIVERGED if is_in_backlog else Relation.UNKNOWN
         # The span is ours. A base names the first segment to replay on it. If that is
         # number 9, then 8 was uploaded. So if the tail is 7, a segment is lost.

@@ -66,11 +66,14 @@ def convert_notes(
     if was_chosen:
         recoveries.append(ForcedRecovery(unix_time, survivor=member_id, is_chosen=True))
     add_forced_recoveries(store, Recoveries(forced=tuple(recoveries), splits=splits))
-    if not store.backend.capabilities.persistent:
-        return  # With a backend in memory, the notes stay the only durable copy.
-    # Sync the record before deleting the notes, or a crash could lose both.
-    store.flushes.flush(sync=True)
-    files.write_note(layout.FORCINGS, None)
-    files.write_note(layout.OUTLIVED, None)
+    if store.backend.capabilities.persistent:
+        # Sync the record before deleting the notes, or a crash could lose both.
+        store.flushes.flush(sync=True)
+        files.write_note(layout.FORCINGS, None)
+        files.write_note(layout.OUTLIVED, None)
+    elif was_chosen:
+        # With a backend in memory, the notes stay the only durable copy. Save the date,
+        # or each start would renew the operator's choice, and outrank any later one.
+        files.write_note(layout.FORCINGS, msgspec.json.encode(recoveries))
     if was_chosen:
         files.write_note(ARCHIVE_FILE, msgspec.json.encode(archive_fields))

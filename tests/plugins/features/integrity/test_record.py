@@ -112,6 +112,20 @@ def test_forcing_lasts_as_long_as_its_log(tmp_path, backend):
 
 
 @pytest.mark.slow
+def test_a_converted_choice_keeps_its_date_in_memory(tmp_path):
+    """A new date at each start would outrank a restore that has happened since."""
+    with VirtualCluster(tmp_path, backend="memory") as cluster:
+        cluster.settle()
+        member = cluster["a"]
+        member.close()
+        (member.path / "member" / "archive.json").write_text('{"is_forced": true}')
+        for unix_time in (7.0, 8.0):
+            member.start(unix_time=unix_time)
+            assert member.replica.store.recoveries.chosen_at == 7
+            member.crash()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_log", [True, False])
 def test_notes_are_converted_once(tmp_path, is_in_log):
     """A forced recovery counts only if the log has its removals."""
