@@ -79,7 +79,8 @@ def own_spans(spans: list[Span], deployment: Deployment) -> list[Span]:
     An owner with another token counts as ours if it ran at one of our peer URLs.
     """
     if deployment.token == DEFAULT_TOKEN:
-        return spans  # A restart needs no token, so ours may have been any.
+        # A restart may omit the token, so any of the timelines could be ours.
+        return spans
     by_timeline = deployments_of(spans)
     return [
         span

@@ -65,7 +65,8 @@ class Downloads:
         try:
             if self._is_usable:
                 (self.path / _digest(name)).write_bytes(data)
-        except OSError:  # The restore itself needs the space more.
+        except OSError:
+            # The disk may be full. Give up the cache, to leave room for the restore.
             self.remove()
 
     def remove(self) -> None:
@@ -74,7 +75,7 @@ class Downloads:
             shutil.rmtree(self.path, ignore_errors=True)
 
     def is_kept(self) -> bool:
-        """Return whether the directory has objects, and remove it if it has none."""
+        """Remove the directory if it is empty. Return whether a cache remains."""
         with suppress(OSError):
             self.path.rmdir()
         return self._is_usable and self.path.exists()

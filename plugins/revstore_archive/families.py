@@ -7,9 +7,9 @@ the newest timeline of a family. With several families, the user has to choose.
 A timeline records a family ID when it starts. A reader corrects that in two cases:
 
 1. A store was started with ``--force-new-cluster``, although its archive had later
-   writes. Its new timeline records a new ID, and the old one as ``Origin.succeeds``.
-   The operator has already chosen this store's data, so a restore need not ask again:
-   the timeline counts as part of the old family.
+   writes. Its new timeline records a new family ID, and keeps the old ID in
+   ``Origin.succeeds``. The operator has already chosen this store's data, so a restore
+   need not ask again: the timeline counts as part of the old family.
 2. A store started while the archive looked empty, say because the volume was mounted
    too late. So it *missed* its own earlier timeline, and began another. Suppose that
    the earlier timeline ends at revision 100. If the new one begins at 100 or later,
@@ -66,7 +66,7 @@ def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
         origin = end.origin
         family = corrected.setdefault(origin.family, origin.family)
         missed = [name for name in family_of if _has_missed(end, ends[name])]
-        if origin.succeeds:  # Case 1: forced in another's place.
+        if origin.succeeds:  # Case 1: --force-new-cluster.
             family = corrected.get(origin.succeeds, origin.succeeds)
         elif missed and _continues(end, ends[missed[-1]]):  # Case 2: mounted late.
             family = family_of[missed[-1]]

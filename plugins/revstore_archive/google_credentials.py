@@ -49,8 +49,8 @@ class GoogleTokens:
             with warnings.catch_warnings():
                 # google-auth warns against untrusted files, but this is the operator's.
                 warnings.simplefilter("ignore", DeprecationWarning)
-                # Given the scopes, this call would ask Google for the project's ID. So
-                # they are added afterwards.
+                # If we passed the scopes here, google-auth would ask Google for the
+                # project's ID. So add them afterwards.
                 found, _ = self._auth.load_credentials_from_dict(content)
             add_scopes = self._auth.credentials.with_scopes_if_required
             self._credentials = add_scopes(found, SCOPES)

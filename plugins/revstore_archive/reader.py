@@ -108,9 +108,10 @@ class SpanReader:
         reader.load(replayer, scratch, lambda size: None)
         reader.replay(replayer, stop=lambda position, _: position.index == parent.index)
         # The original restore also dropped NOSPACE alarms, and may have raised the
-        # revision. This span's entries were applied to the result, so do the same. An
-        # older release's restore kept the alarms, and did not set ``drops_nospace``. It
-        # gets a stand-in base only if it kept the revision too.
+        # revision. This span's entries were applied to the result, so do the same.
+        # Without ``drops_nospace``, there is nothing to repeat: an older release made
+        # the restore, and kept the alarms. If it had raised the revision, this span
+        # would have no stand-in base (``new_span.py``).
         if parent.drops_nospace:
             replayer.repeat_restore(parent.bumped_to or parent.revision)
 

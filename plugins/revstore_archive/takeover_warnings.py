@@ -19,7 +19,7 @@ class TakeoverWarnings:
     def __init__(self, url: str) -> None:
         self._url = url
         self.gaps = 0
-        """For ``revstore_archive_gaps_total``. Other stores' writes count as well."""
+        """For ``revstore_archive_gaps_total``: gaps, and other cases for an alert."""
 
     def gap(self, old: Tail, new: Tail) -> None:
         """Report that the entries between two segments were never uploaded."""
@@ -31,7 +31,7 @@ class TakeoverWarnings:
         )
 
     def unknown_past(self, old: Tail, new: Tail) -> None:
-        """Report a timeline that ends too early to compare it with the member's log."""
+        """Report a timeline that is too old to compare with the member's log."""
         LOG.warn(
             "cannot prove that the archive's timeline is this store's past; started "
             "a new one",
@@ -90,7 +90,10 @@ class TakeoverWarnings:
         )
 
     def other_store(self, other: Tail, new: Tail, *, is_counted: bool) -> None:
-        """Report an unrelated timeline; add it to ``gaps`` unless ``is_counted``."""
+        """Report an unrelated timeline.
+
+        ``is_counted`` means that ``unknown_past`` has just added to ``gaps``.
+        """
         if not is_counted:
             self.gaps += 1
         LOG.warn(

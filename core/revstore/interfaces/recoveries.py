@@ -99,9 +99,10 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
 
-    This cluster kept its quorum during each of them, and continued to serve. The proof
-    is that a member has had a leader since before the recovery, but a restart loses
-    that proof. This field keeps the finding, so the verdict stays ``SERVE_SPLIT``.
+    This cluster kept its quorum during each of them, and continued to serve. The
+    members know that because one of them has had a leader since before the recovery.
+    After a restart or an outage, none could show that, and they would have to stop.
+    This field keeps the finding, so the verdict stays ``SERVE_SPLIT``.
     """
 
     @property

@@ -53,8 +53,8 @@ class Repairs:
         self._settings = setup.settings
         self._plugins = setup.plugins
         self._listeners = listeners
-        # The member may sync its log on the event loop, unless there is a metrics port.
-        # A stalled sync would keep the loop from answering health probes there.
+        # If the member syncs its log on the event loop, a stalled disk blocks the loop.
+        # A metrics port must still answer health probes, so it rules out such syncs.
         may_block = not setup.flags["listen-metrics-urls"]
         mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
         self._opener = Opener(setup, mode)

@@ -35,10 +35,12 @@ from revstore_member.state.mvcc.tables import KEYSPACES
 
 ASK_TIMEOUT_S = 3.0
 OFFER_TIMEOUT_S = 10.0
-"""The time for a peer to connect, flush its backend and begin to send it."""
+"""The wait for a requested snapshot to begin. The peer must first connect to us, and
+flush its backend.
+"""
 RETRY_S = 0.2
 AGREED = b""
-"""The response to ``COPY`` from a peer that will send its snapshot."""
+"""A peer's positive response to ``COPY``, the call that requests its snapshot."""
 
 
 class ServerHost:
@@ -142,7 +144,7 @@ class ServerHost:
     async def _request_snapshot(
         self, peer: int, calls: PeerCalls, stream: asyncio.Future[IncomingStream]
     ) -> None:
-        """Ask a peer until its ``stream`` begins. Raises: TransportError."""
+        """Request a snapshot, and wait for its ``stream``. Raises: TransportError."""
         responses: list[bytes | ApiError] = []
         deadline = self.clock.now() + OFFER_TIMEOUT_S
         while not stream.done():

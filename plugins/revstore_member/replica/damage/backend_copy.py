@@ -87,8 +87,9 @@ class BackendCopy:
         # This log, though intact, may be the recent replacement for a lost one. The
         # member has then forgotten its term, and could follow a deposed leader.
         # ``rebuild`` prevents that, but only until the member has applied the entry
-        # that records the new log's ID. The snapshot may contain that entry. So raise
-        # our term to the snapshot's, which makes Raft itself reject older leaders.
+        # that records the new log's ID. The snapshot may contain that entry, and so end
+        # the protection. Its term is then at least that entry's. So raise our term to
+        # the snapshot's, which makes Raft itself reject older leaders.
         term = max(state.term, header.term)
         vote = state.vote if term == state.term else 0
         self.wal.append(HardState(term, vote, self._commit_index), [])

@@ -173,7 +173,7 @@ class Repair:
             unsupported,
             is_forced=self._settings.force_new_cluster,
             recent_repairs=len(self._recent_repairs()),
-            # The log is gone already, and no new one exists: a rebuild was interrupted.
+            # An interrupted rebuild has begun to move the log, and has made no new one.
             is_resumed=self._files.is_set_aside(),
         )
         if refusal:
