@@ -11,6 +11,14 @@ difficulty is that etcd needs the token only for a cluster's first start, so a m
 with the default token may belong to any deployment. Peer URLs then decide: those in its
 flags, those in its member list, and the owner's.
 
+Three questions ask which timelines are "ours", and each errs on its own safe side:
+
+- ``may_continue``: may we write there? It is strict, to protect another's backup.
+- ``own_spans``: might an empty member have lost data? It is generous, because a wrong
+  "no" would start an empty store.
+- ``own_tails``: which timelines can show that our disk is stale? Those that we may
+  continue, and those that we wrote under a token that our flags now omit.
+
 A ``Span`` is a section of a timeline, a ``Tail`` is a timeline's last segment, and the
 ``Feed`` describes the running member. ``deployment_choice.py`` has the rules for
 restores.
@@ -110,12 +118,14 @@ def _former_timelines(feed: Feed, tails: list[Tail]) -> set[str]:
     """
     if feed.deployment.token != DEFAULT_TOKEN:
         return set()
-    # A member at another peer URL may be a copy, to which those timelines do not belong.
-    # But the default URL may only mean that the restart has omitted the URL's flag too.
+    # If our flags give another peer URL than our member list, we may be a copy, and
+    # those timelines the original's. The default URL is no such sign: a restart that
+    # omits the token may omit the URL too.
     if feed.has_moved() and DEFAULT_PEER_URL not in feed.deployment.peer_urls:
         return set()
     # Find the timelines that were written at our peer URLs, by this store or by a copy
     # of its disk. A copy has the same store IDs, the random IDs of the members' logs.
+    # A header without an owner has no URLs, so only its store IDs are tested.
     tokens: dict[str, str] = {}  # By timeline.
     for tail in tails:
         owner = tail.header.deployment

@@ -65,6 +65,8 @@ class Merger:
         singles = list_singles(chain.archive, chain.span, min(chain.merged).first)
         stored = [*singles, *chain.merged]
         last_merged = max(file.last for file in chain.merged)
+        # ``files`` has the fewest files that cover the chain, so any other stored file
+        # that one of them contains is redundant. No file contains itself.
         for file in chain.files(last_merged):
             if file not in chain.merged:
                 continue

@@ -1,7 +1,9 @@
 """Registers the archive (continuous backup) with revstore's public plugin hooks.
 
 It adds a listener that uploads a member's changes, a ``Restorer`` that reads them back,
-and the command ``revstore archive``. ``values`` always maps flag names to their values.
+and the command ``revstore archive``. ``values`` maps flag names to their values, and
+may have the member's ``Deployment`` under the key ``DEPLOYMENT``.
+
 Every start loads this module, so the rest of the package is imported only when needed.
 
 ``__init__.py`` has an overview, and defines the terms.

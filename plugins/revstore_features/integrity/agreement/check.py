@@ -191,6 +191,7 @@ class DigestCheck(Component):
             has_newer_marker=self.digests.marker_index > current.index,
             has_leader=bool(self._replica.leader),
         ):
+            # A marker only asks for the list of alarms, so it changes nothing.
             payload = MARKER.SerializeToString()
             self._proposer.propose(Tag.ALARM, payload, MARKER, self._on_marked)
 

@@ -64,7 +64,10 @@ ELSEWHERE = ".damaged"
 
 
 class RepairFiles:
-    """``notes.Files`` on a real disk."""
+    """``notes.Files`` on a real disk; that protocol describes the methods.
+
+    ``backend`` names the backend's subdirectory. Omit it only to read or write notes.
+    """
 
     def __init__(
         self, path: Path, wal_dir: Path | None = None, backend: str = ""
@@ -260,7 +263,7 @@ def check_in_place(data_dir: Path) -> None:
 
 
 def is_set_aside(data_dir: Path) -> bool:
-    """Return whether a repair has begun to move files, but not yet replaced them."""
+    """Return whether a repair has begun to move the log, but not yet replaced it."""
     if is_moving(data_dir):
         return True
     return (data_dir / DAMAGED).is_dir() and _lacks_member(data_dir)
