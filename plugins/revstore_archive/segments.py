@@ -9,13 +9,12 @@ There is no lock on the bucket, although two members can both believe that they 
 These invariants make that safe:
 
 1. A segment is named by its number, and created with a conditional write. So one of two
-   writers fails, and reads the tail again. But old segments are merged into larger
-   files and deleted, so a stale writer can find a used number free. Only segments below
-   the head are merged, so the head is then beyond that number. A writer therefore reads
-   the head after each upload. It has not put the new number there itself, so a head
-   that has reached that number is a conflict.
-2. Only committed entries are uploaded, so a deposed leader's segments are correct too.
-3. A follower writes nothing, except for its last upload after losing the leadership.
+   writers fails, and reads the tail again.
+2. Merging deletes old segments, so a stale writer may succeed in creating segment N
+   again. But N is merged only once the head is beyond it. So after creating N, a writer
+   reads the head. If that is N or more, another writer was there first.
+3. Only committed entries are uploaded, so a deposed leader's segments are correct too.
+4. A follower writes nothing, except for its last upload after losing the leadership.
 """
 
 from __future__ import annotations
@@ -234,7 +233,7 @@ class SegmentUploader:
         # header may be an earlier leader's, so continue from the age that it records.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
-        # Only messages read this, to list the archived revisions that this store lacks.
+        # Used only in warnings and errors about archived revisions that we lack.
         self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
@@ -368,7 +367,7 @@ class SegmentUploader:
         return header.with_recoveries(self._feed.recoveries()), body
 
     def _write(self, tail: Tail, body: bytes = b"") -> bool:
-        """Create a segment; return False if its number was taken (invariant 1)."""
+        """Create a segment; return False if its number was taken (invariants 1 and 2)."""
         archive = self._archive
         # Recorded first, because the upload may succeed without a response.
         self.uploads.add_attempt(tail.span, tail.header)
@@ -390,10 +389,10 @@ def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
 
     A *late* entry was committed by another leader or an earlier process, perhaps long
     before its recorded time. A restore to a time warns if it stops just before a late
-    entry, because it may lack a change. An empty entry changes nothing, but a restore
-    that stops before it also omits the entries after it. So its offset is kept only if
-    the next entry's is kept, or if it ends the segment. With ``-`` for an empty entry,
-    ``x`` for a request, and brackets around the late ones::
+    entry, because it may lack a change. A late request always needs that warning. A
+    late empty entry needs it only if it leads up to a late request, or to the segment's
+    end. With ``-`` for an empty entry, ``x`` for a request, and brackets around the
+    late ones::
 
         [- x -] x    keeps offsets 0 and 1, but not 2
     """

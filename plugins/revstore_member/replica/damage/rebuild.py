@@ -14,8 +14,10 @@ follows these rules:
 1. Until the leader confirms that the fence is committed, the member acknowledges
    nothing. The fence is therefore on a quorum of other members, and every quorum
    includes one of them. They reject a leader from a term before the fence's, and a
-   candidate that lacks the fence. So a leader or candidate that has counted a forgotten
-   acknowledgement or vote cannot complete its quorum.
+   candidate that lacks the fence. A candidate that has counted a forgotten vote began
+   its campaign before the fence existed, so they reject it. A leader that has counted a
+   forgotten acknowledgement is from an earlier term, so they reject it too, or it is
+   the fence's leader, which forgets that acknowledgement when it confirms the fence.
 2. From then on, it ignores leaders from terms before that of the confirmation. Their
    entries would mix with those that the current leader believes it has.
 3. It neither votes nor campaigns until it has applied the fence. Every committed entry
@@ -119,8 +121,8 @@ class Rebuild:
         self._fence_index: int | None = None if self.active else 0
         """An index at or after the fence; None until a leader has confirmed the fence.
 
-        It is 0 if this process started with no rebuild to finish. If a delayed entry
-        then publishes the old log's ID, ``tick`` publishes the new one again at once.
+        It is 0 if the rebuild had ended before this process started. ``tick`` then has
+        no fence to wait for, should it need to publish the log's ID again.
         """
         self._is_calling = False
         """True while a request for the fence is pending, or pauses after a failure."""
@@ -173,9 +175,9 @@ class Rebuild:
             if self.active:
                 self.active = False
                 self._end_index = self._progress.applied
-                # The backend may have a mark that the log has lost entries, which would
-                # fail the next start. Make this write even if there is no mark:
-                # ``is_durable`` waits for a sync, which an idle store would not make.
+                # Delete the backend's mark that the log has lost entries, which would
+                # fail the next start. Do so even if there is no mark: ``is_durable``
+                # waits for a sync, and only a store with a change makes one.
                 self._cluster.set_outdated(False)
                 self._flusher.sync_soon()
                 LOG.info("rebuilt this member's data", applied=self._progress.applied)

@@ -15,7 +15,7 @@ A *backend copy* installs any peer's snapshot, and keeps the log (``backend_copy
 log has the member's votes and acknowledgements, so the member may vote again at once. A
 *rebuild* starts the member with an empty log, which a leader refills (``rebuild``). The
 member cannot vote until then, so the others must form a quorum without it. A backend
-copy needs only one peer, so an intact log is never given up.
+copy needs only one peer, so a log is given up only if it is damaged or outdated.
 
 No file moves unless the new data will fit (``lack_of_room``). The number of recent
 repairs is limited, and is kept on disk across restarts. All I/O goes through ``Files``

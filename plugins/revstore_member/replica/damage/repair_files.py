@@ -1,9 +1,10 @@
 """The data directory as a repair sees it: its notes, its space, and moving its files.
 
-A repair replaces a member's damaged files with a peer's data. It does not delete them,
-but *sets them aside*: it moves them to the subdirectory ``damaged``, which is called
-``damaged.tmp`` until the move is complete. A *note* is a small file at the top of the
-directory, which stays readable when the log and the backend are not (``layout``).
+A repair replaces a member's damaged files with a peer's data. It first *sets them
+aside*: it moves them to the subdirectory ``damaged``, which is called ``damaged.tmp``
+until the move is complete. The next repair deletes them, and so does a snapshot that
+needs their space (``make_room``). A *note* is a small file at the top of the directory,
+which stays readable when the log and the backend are not (``layout``).
 
 The log and the backend each have a directory, by default in the subdirectory
 ``member``. Any of these three directories may be on another file system, from which

@@ -1,8 +1,10 @@
 """Tells a new ``--force-new-cluster`` from one that was left in the configuration.
 
 The flag removes all other members. Obeying it again at a later restart would split the
-rebuilt cluster, so a leftover flag normally takes effect only if the peers are down. To
-recognize a leftover, each start records in ``force-flag.json`` whether it had the flag.
+rebuilt cluster. So a leftover flag normally takes effect only if the cluster has no
+quorum, even with this member. To recognize a leftover, a start records in
+``force-flag.json`` whether it had the flag.
+
 The rules are in ``revstore_features.integrity.identity.force_decision``.
 """
 

@@ -74,7 +74,7 @@ DEPLOYMENT = "deployment.json"
 FORCE_FLAG = "force-flag.json"
 """Records whether the last start had ``--force-new-cluster``."""
 
-# ----- no longer written; ``old_notes`` converts them
+# ----- older formats, which ``old_notes`` converts
 
 FORCINGS = "forcings.json"
 OUTLIVED = "outlived.json"

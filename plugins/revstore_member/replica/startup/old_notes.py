@@ -72,8 +72,9 @@ def convert_notes(
         files.write_note(layout.FORCINGS, None)
         files.write_note(layout.OUTLIVED, None)
     elif was_chosen:
-        # With a backend in memory, the notes stay the only durable copy. Save the date,
-        # or each start would renew the operator's choice, and outrank any later one.
+        # A backend in memory forgets the record, so each start converts the notes again.
+        # Move the choice into a note that has its date. The later of two choices wins,
+        # so a new date at each start would override one that was made elsewhere since.
         files.write_note(layout.FORCINGS, msgspec.json.encode(recoveries))
     if was_chosen:
         files.write_note(ARCHIVE_FILE, msgspec.json.encode(archive_fields))
