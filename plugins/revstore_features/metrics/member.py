@@ -182,7 +182,7 @@ def _disk(replica: Replica) -> Iterator[Family]:
     yield gauge(
         "etcd_disk_defrag_inflight",
         "1 during a defrag.",
-        replica.space.is_defragmenting,
+        replica.defragmentation.is_running,
     )
     yield gauge("revstore_backend_engine", "Storage engine statistics.", statistics)
 

@@ -64,7 +64,7 @@ class DiskGuard:
             return
         if store.compact_revision <= self._merged_revision:
             return
-        if not store.compaction_pending() and not replica.space.is_defragmenting:
+        if not store.compaction_pending() and not replica.defragmentation.is_running:
             self._merged_revision = store.compact_revision
             replica.defragment(lambda _: self.forget_room())
 

@@ -50,12 +50,14 @@ from revstore_member.replica.serving.slow_requests import SlowRequestLogger
 from revstore_member.replica.serving.watch_budget import WatchBudget
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import GuardedShell, Shell
+from revstore_member.replica.space.alarm import SpaceAlarm
+from revstore_member.replica.space.defragmentation import Defragmentation
+from revstore_member.replica.space.quota import Space
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
 from revstore_member.replica.storage.flusher import Flusher
 from revstore_member.replica.storage.listeners import Listeners
 from revstore_member.replica.storage.log_appender import LogAppender
-from revstore_member.replica.storage.quota_and_defrag import Space
 from revstore_member.replica.storage.snapshot_inbox import Inbox
 from revstore_member.replica.storage.snapshots import Snapshots
 from revstore_member.replica.storage.stalls import Stalls
@@ -136,6 +138,7 @@ class Assembly(ABC):
         self.log_appender = LogAppender(self.wal, shell, self.mode)
         self._build_request_queues(request_id_seed)
         self._build_storage(parts.inbox)
+        self._build_space()
         self._build_leader_services()
         self._build_applier()
         self._build_checks()
@@ -272,16 +275,24 @@ class Assembly(ABC):
             after_flush=self._on_flushed,
             fail=self.fail,
         )
-        self.space = Space(
+
+    def _build_space(self) -> None:
+        self.space = Space(settings=self.settings, clock=self.clock, store=self.store)
+        self.space_alarm = SpaceAlarm(
             settings=self.settings,
             mode=self.mode,
             member_id=self.member_id,
-            shell=self.shell,
-            store=self.store,
+            space=self.space,
             alarms=self.alarms,
             events=self.events,
-            lifecycle=self.lifecycle,
             proposer=self.proposer,
+        )
+        self.defragmentation = Defragmentation(
+            settings=self.settings,
+            shell=self.shell,
+            store=self.store,
+            space=self.space,
+            lifecycle=self.lifecycle,
             flusher=self.flusher,
             fail=self.fail,
         )

@@ -110,8 +110,8 @@ class Replica(Assembly):
         self.propose_group = self.proposer.propose_group
         self.read = self.reads.read
         self.has_space = self.space.has_space
-        self.reject_over_quota = self.space.reject
-        self.defragment = self.space.defragment
+        self.reject_over_quota = self.space_alarm.reject
+        self.defragment = self.defragmentation.defragment
         self.forward_to_leader = self.forwarding.forward
         self.transfer_leader = self.membership.transfer
         self.is_changing_leader = self.leadership.is_changing_leader
@@ -346,7 +346,7 @@ class Replica(Assembly):
 
     def reclaim_space(self, done: OnFinished) -> None:
         """Call ``done`` once the quota reflects all finished compactions."""
-        self.space.reclaim(self.compaction.removed, done)
+        self.defragmentation.reclaim(self.compaction.removed, done)
 
     # ----- consensus
 

@@ -138,7 +138,7 @@ def test_rocksdb_keeps_room_for_a_merge(disk, physical):
             store.sync()
         if not physical:
             assert isinstance(write_until_error(store, value * 70)[0], DiskFullError)
-        while store.run(lambda replica: replica.space.is_defragmenting):
+        while store.run(lambda replica: replica.defragmentation.is_running):
             store.sync()
         assert flushed_bytes() < full_bytes / 2
         store.put("k0", value)
