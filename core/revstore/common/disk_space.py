@@ -12,9 +12,14 @@ RESERVE_BYTES_MAX = 64 << 20
 """Room for the next log segment and a flush, since a failed write stops the member."""
 
 
+def room_for_copy(size_bytes: int) -> int:
+    """Return the free space that a copy of this size needs, with the other writes."""
+    return size_bytes + min(size_bytes + RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+
+
 def check_room_for_copy(directory: Path, size_bytes: int) -> None:
     """Raise StorageError unless a copy of this size leaves room for other writes."""
-    needed = size_bytes + min(size_bytes + RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+    needed = room_for_copy(size_bytes)
     free = shutil.disk_usage(directory).free
     if free < needed:
         raise StorageError(

@@ -59,11 +59,9 @@ class Upkeep:
     def tick(self) -> None:
         self._deadlines.tick()
         self._retention.save()
-        self._disk_guard.forget_room()
 
     def on_worker_done(self) -> None:
         """A flush or a defragmentation may have changed the store's size."""
-        self._disk_guard.forget_room()
         self._history_warning.check()
 
     def wind_down(self) -> bool:

@@ -53,6 +53,8 @@ from revstore_member.replica.shell_interface import GuardedShell, Shell
 from revstore_member.replica.space.alarm import SpaceAlarm
 from revstore_member.replica.space.defragmentation import Defragmentation
 from revstore_member.replica.space.quota import Space
+from revstore_member.replica.space.reserve import Reserve
+from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
 from revstore_member.replica.storage.flusher import Flusher
@@ -85,6 +87,7 @@ class Parts(msgspec.Struct, frozen=True):
     auth: AuthStore
     inbox: Inbox
     mode: Mode
+    volumes: Volumes | None
 
 
 class Assembly(ABC):
@@ -138,7 +141,7 @@ class Assembly(ABC):
         self.log_appender = LogAppender(self.wal, shell, self.mode)
         self._build_request_queues(request_id_seed)
         self._build_storage(parts.inbox)
-        self._build_space()
+        self._build_space(parts.volumes)
         self._build_leader_services()
         self._build_applier()
         self._build_checks()
@@ -276,8 +279,14 @@ class Assembly(ABC):
             fail=self.fail,
         )
 
-    def _build_space(self) -> None:
-        self.space = Space(settings=self.settings, clock=self.clock, store=self.store)
+    def _build_space(self, volumes: Volumes | None) -> None:
+        self.reserve = Reserve(volumes, self.backend.capabilities)
+        self.space = Space(
+            settings=self.settings,
+            clock=self.clock,
+            store=self.store,
+            reserve=self.reserve,
+        )
         self.space_alarm = SpaceAlarm(
             settings=self.settings,
             mode=self.mode,

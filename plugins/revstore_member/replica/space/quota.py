@@ -6,31 +6,40 @@ only the space in use counts; otherwise its size on disk does.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from math import inf
+from typing import Literal, NamedTuple
 
 from revstore import errors
-from revstore.errors import ApiError
 from revstore.interfaces.ports import Clock
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.space.reserve import Reserve
 from revstore_member.state.mvcc.store import Store
 
 MEASURE_INTERVAL_S = 1.0
 """The size is measured after each flush, but an engine may also change it by itself."""
 
-Limit = Callable[[int], ApiError | None]
-"""Returns the error for a write of this size, or None if there is room for it."""
+
+class Room(NamedTuple):
+    """The distance to the nearer of a member's two limits."""
+
+    write_bytes: float
+    """The writes that still fit. Negative past the limit, and infinite without one."""
+    limit: Literal["quota", "disk"]
 
 
 class Space:
     """Tracks the backend's size."""
 
-    def __init__(self, *, settings: MemberSettings, clock: Clock, store: Store) -> None:
+    def __init__(
+        self, *, settings: MemberSettings, clock: Clock, store: Store, reserve: Reserve
+    ) -> None:
         self._settings = settings
         self._clock = clock
         self._store = store
         self.flushed_bytes = 0
         self._measured_at = 0.0
-        self._limits: list[Limit] = []
+        self._reserve = reserve
+        self._disk_room_bytes = inf
         self.refusal = errors.NO_SPACE
         """The reason why ``has_space`` last returned False."""
         self.measure()
@@ -48,23 +57,26 @@ class Space:
         self.flushed_bytes = (
             stats.size_in_use_bytes if reuses_space else stats.size_bytes
         )
-
-    def add_limit(self, limit: Limit) -> None:
-        """Let writes that fit within the quota pass a further check."""
-        self._limits.append(limit)
+        self._disk_room_bytes = self._reserve.measure_room(stats)
 
     def used_bytes(self) -> int:
         """Return the size that counts against the quota."""
         return self.flushed_bytes + self._store.flushes.unflushed_bytes()
 
-    def has_space(self, size: int) -> bool:
-        """Return whether ``size`` more bytes fit within the quota and the limits."""
+    def room(self) -> Room:
+        """Return the room as of the last measurement, less the writes since then."""
         quota = self._settings.quota_bytes
-        if quota > 0 and self.used_bytes() + size > quota:
+        in_quota = quota - self.used_bytes() if quota > 0 else inf
+        on_disk = self._disk_room_bytes - self._store.flushes.unflushed_bytes()
+        return Room(on_disk, "disk") if on_disk < in_quota else Room(in_quota, "quota")
+
+    def has_space(self, size: int) -> bool:
+        """Return whether ``size`` more bytes fit in the quota and beside the reserve."""
+        pending = self._store.flushes.unflushed_bytes() + size
+        if 0 < self._settings.quota_bytes < self.flushed_bytes + pending:
             self.refusal = errors.NO_SPACE
             return False
-        for limit in self._limits:
-            if (refusal := limit(size)) is not None:
-                self.refusal = refusal
-                return False
+        if pending > self._disk_room_bytes:
+            self.refusal = errors.DISK_FULL
+            return False
         return True

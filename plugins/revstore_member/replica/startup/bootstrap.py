@@ -29,6 +29,7 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.leases import outage_min_s
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.startup.checks import (
     MemberStorage,
     check_log_range,
@@ -107,6 +108,7 @@ def open_replica(
     *,
     threaded: bool,
     mode: Mode = MANUAL,
+    volumes: Volumes | None = None,
 ) -> Replica:
     """Like ``open_member``, but for storage that is simulated or already locked."""
     unix_time = start.unix_time
@@ -164,7 +166,9 @@ def open_replica(
             return unix_time + shell.clock.now() - started_at
 
         hub, lessor, auth = _open_state(settings, store, shell, random, wall_now)
-        parts = Parts(store, wal, consensus, hub, lessor, auth, storage.inbox, mode)
+        parts = Parts(
+            store, wal, consensus, hub, lessor, auth, storage.inbox, mode, volumes
+        )
         seed = state.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, state.id, cluster_id, seed, wall_now)
         if settings.quota_bytes > 0:

@@ -16,6 +16,7 @@ from revstore_member.replica.mode import EMBEDDED, MANUAL, Mode
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.bootstrap import (
     LostLogError,
@@ -77,7 +78,14 @@ def open_member(
             directory.backend_path, directory.wal_path, inbox, files, has_log
         )
         replica = open_replica(
-            settings, plugins, shell, storage, start, threaded=threaded, mode=mode
+            settings,
+            plugins,
+            shell,
+            storage,
+            start,
+            threaded=threaded,
+            mode=mode,
+            volumes=Volumes(directory.backend_path, directory.wal_path),
         )
     except BaseException as exc:
         if isinstance(exc, LostLogError):

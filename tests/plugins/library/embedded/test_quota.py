@@ -8,7 +8,6 @@ import pytest
 import revstore
 from revstore.errors import DiskFullError, LimitError
 from revstore.proto import rpc_pb2
-from revstore_library.embedded import disk_guard
 from revstore_member.state.requests import Tag
 from tests.support.process import wait_for
 
@@ -82,7 +81,7 @@ def test_a_stuck_store_recovers(tmp_path, backend, remedy):
 def test_root_does_not_count_on_reserved_blocks(tmp_path, monkeypatch):
     """As root in a rootless container, the store could not use them."""
     disk = SimpleNamespace(f_blocks=1 << 20, f_bfree=1 << 18, f_bavail=0, f_frsize=4096)
-    system = SimpleNamespace(statvfs=lambda _: disk, geteuid=lambda: 0)
-    monkeypatch.setattr(disk_guard, "os", system)
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
     with revstore.open(tmp_path) as store, pytest.raises(DiskFullError):
         put_values(store, 1)

@@ -15,7 +15,7 @@ import pytest
 
 import revstore
 from revstore.errors import DiskFullError, PoisonedError, RevstoreError, StorageError
-from revstore_library.embedded.disk_guard import DiskGuard
+from revstore_member.replica.space.reserve import Reserve
 from tests.support.faults.tmpfs import mount_tmpfs
 
 pytestmark = pytest.mark.slow
@@ -53,7 +53,7 @@ def error_from(call: Callable[[], object]) -> RevstoreError | None:
 @pytest.fixture
 def unguarded(monkeypatch):
     """The disk fills between the guard's look and the write."""
-    monkeypatch.setattr(DiskGuard, "_measure_room", lambda _: inf)
+    monkeypatch.setattr(Reserve, "measure_room", lambda *_: inf)
 
 
 @pytest.mark.usefixtures("unguarded")
