@@ -1,27 +1,31 @@
-"""A store's record of its restores and forced recoveries, and the decision on it.
+"""A store's record of its restores and forced recoveries, and who may serve after one.
 
-A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
-removes all others and continues alone. Like a restore from a backup, that splits the
-store's history into two *branches*. A member can later meet the other branch, at a
-former peer or in an archive (the continuous backup), and must then know whether it may
-serve.
+A, B and C form a cluster. B and C fail, and an operator starts A with
+``--force-new-cluster``. In this *forced recovery*, A, the *survivor*, removes the others
+and continues alone. Later, B and C come back. They are a majority of the member list
+that they know, so in etcd they would serve too. The store's history would have two
+*branches*, each with writes that the other lacks. A restore from a backup has the same
+effect if the original store comes back.
 
-A branch has *extra writes* if it has acknowledged writes that the other one lacks. An
-operator *chooses* a branch by starting it with the flag, and so gives up the other's
-extra writes. If each branch was chosen at some time, the later choice wins.
+So the members replicate a record of these events, ``Recoveries``. A member that meets
+another branch calls ``decide``, which uses the first row that matches.
 
-All members of a cluster must reach the same answer, so they replicate one record,
-``Recoveries``. ``decide`` uses the first row that matches. The first three are for a
-member that meets a former peer, and the others for one that reads its archive:
+B meets A, and learns that A has removed it:
 
-    removed by the survivor?  further finding                       verdict
-    ------------------------  ------------------------------------  -----------
-    yes                       the removed members kept a quorum     SERVE_SPLIT
-    yes                       can rejoin, and has no extra writes   REJOIN
-    yes                       otherwise                             STOP
-    no                        our branch is the later choice        SERVE
-    no                        the other branch has extra writes     STOP
-    no                        otherwise                             SERVE
+    finding                                                   verdict for B
+    --------------------------------------------------------  -------------
+    B and C were only cut off, and have served all along      SERVE_SPLIT
+    B can join again by itself, and A has all of its writes   REJOIN
+    otherwise                                                 STOP
+
+A member finds another branch in its archive (the continuous backup):
+
+    finding                                                   verdict
+    --------------------------------------------------------  -------------
+    an operator has forced our branch, and did so after the
+    other one was last forced or restored                     SERVE
+    the other branch has writes that we lack                  STOP
+    otherwise                                                 SERVE
 
 The encoded field names are part of the stored data and of the peer protocol. See also
 docs/design/identity.md.
@@ -75,13 +79,15 @@ class ForcedRecovery(msgspec.Struct, frozen=True):
     log_end: tuple[int, int] = (0, 0)
     """The term and the index of the survivor's last entry before the recovery.
 
-    A removed member whose own ``log_end`` is greater may have extra writes.
+    A removed member whose own ``log_end`` is greater may have writes that the survivor
+    lacks.
     """
     survivor: int = 0
     """The ID of the member that was started with the flag."""
     is_chosen: bool = False
-    """True if the operator added the flag for this start, and so *chose* this data.
+    """True if the operator added the flag for this start.
 
+    The operator has then chosen this data, and given up the writes of other branches.
     A flag that was left in the configuration after an earlier recovery is no choice.
     """
 
@@ -99,10 +105,9 @@ class Recoveries(msgspec.Struct, frozen=True, omit_defaults=True):
     splits: frozenset[float] = msgspec.field(default=frozenset(), name="outlived")
     """The IDs of former peers' forced recoveries that caused a split brain.
 
-    This cluster kept its quorum during each of them, and continued to serve. The
-    members know that because one of them has had a leader since before the recovery.
-    After a restart or an outage, none could show that, and they would have to stop.
-    This field keeps the finding, so the verdict stays ``SERVE_SPLIT``.
+    A is forced at 10:00. B has had a leader since 9:00, which shows that B and C were
+    only cut off, so they keep serving. At 11:00 both restart. Neither can show that any
+    longer, and they would have to stop. This field keeps the verdict ``SERVE_SPLIT``.
     """
 
     @property
@@ -145,9 +150,9 @@ class Findings(NamedTuple):
     can_rejoin: bool = False
     """After a removal, this member joins again by itself (``--auto-membership``)."""
     has_extra_writes: bool = False
-    """This member may have extra writes, which the other branch lacks."""
+    """This member may have acknowledged writes that the other branch lacks."""
     other_has_extra_writes: bool = False
-    """The other branch has extra writes, which this member lacks."""
+    """The other branch has acknowledged writes that this member lacks."""
     chosen_at: float = 0.0
     """The Unix time at which an operator last chose our branch, or 0 for never."""
     other_chosen_at: float = 0.0
@@ -168,7 +173,7 @@ class Verdict(StrEnum):
 
 
 def decide(found: Findings) -> Verdict:
-    """Return the action for a member that meets another branch; see the table above."""
+    """Return the action for a member that meets another branch; see the tables above."""
     if found.is_removed:
         if found.kept_quorum:
             # The recovery was a mistake, or made during a partition. Clients have been

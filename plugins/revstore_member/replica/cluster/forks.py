@@ -3,11 +3,12 @@
 Raft assumes that two entries with the same index and term are equal, so it would merge
 the two histories without noticing. A fork has one of two causes:
 
-1. A majority *starts over* without this member: it gets new logs, either empty or
-   restored from the backup that the cluster first started from. Its cluster ID and
-   member IDs are the same as before. But each log has an ID too, which its member
-   *publishes* in the member list (``damage.log_ids``). So the majority's leader sends a
-   log ID that differs from the one in our member list.
+1. A majority *starts over* without this member. While C is down, A and B are emptied,
+   or restored from the backup that the cluster first started from. They get the same
+   cluster ID and member IDs as before, elect A, and write a new entry 10 in term 2. C
+   returns with the old entry 10 of term 2, which Raft would take for A's. But each log
+   has an ID too, which its member *publishes* in the member list (``damage.log_ids``).
+   C's list has the ID of A's old log, and A's heartbeats carry that of the new one.
 2. This member starts with ``--force-new-cluster``, which removes its peers without
    their knowledge. If they are still running, they continue the old history.
 """

@@ -1,16 +1,16 @@
-"""Proposes additions to the cluster's record of restores and forced recoveries.
+"""Makes all members agree on the store's past restores and forced recoveries.
 
-The record is ``Recoveries``, and every member has a copy of it. A member does not serve
-while one of these two additions is outstanding:
+Every member has a record of them, ``Recoveries``. This module proposes two kinds of
+addition to it, and keeps the member from serving until they have been applied:
 
-- **The jump after a restore.** Clients may have seen later revisions than the restored
-  one, so the store *jumps* to a much higher revision. That revision is taken from the
-  clock, so members that each chose it during their own restore would disagree. The
-  leader therefore proposes it, as the first request of its term.
-- **Forced recoveries**, that is, uses of ``--force-new-cluster``, that only some
-  members know of (``share``). Each one splits the store's history in two. A member that
-  meets the other side decides by its record whether it may still serve, so members with
-  different records could disagree.
+- **The jump after a restore.** A store at revision 900 is restored from a backup at
+  revision 500. Clients have seen 501 to 900, so these must not be used again, and the
+  store *jumps* to a much higher revision. That revision is taken from the clock, so
+  members that each chose their own would disagree. The leader therefore proposes it, as
+  the first request of its term.
+- **Uses of** ``--force-new-cluster`` **that only some members know of** (``share``). A
+  member decides by its record whether it may still serve when it meets a former peer.
+  With different records, one member could stop while another goes on.
 """
 
 from __future__ import annotations
@@ -134,13 +134,14 @@ class RecoveryRecord(Component):
         restore = store.recoveries.last_restore
         if restore is None or restore.jumped_to:
             return None
-        # An older release, which does not know the record, may have run the restored
-        # store first, and served without a jump. The store must not jump now: members
-        # that still run that release would ignore the entry, and their revisions would
-        # differ from ours. Two signs show that the store has run: a write since the
-        # restore, or a log ID in the member list. Each starting member proposes its
-        # log's ID for that list. A leader that knows the record proposes the jump
-        # first, so an ID without a jump shows that an older release has led.
+        # A restored cluster may have run an older release first, which does not jump.
+        # Suppose that A is then upgraded and leads, while B is not. If A jumped now, B
+        # would ignore the entry, and the two would give the next write different
+        # revisions. So a store that has already served never jumps.
+        #
+        # It has served if it has a new write, or if the member list has a log ID. Every
+        # starting member proposes the ID of its log, and a leader of this release would
+        # have put the jump before that.
         has_served = store.revision != restore.revision or any(
             member.member_attributes.log_id for member in self._cluster.members()
         )

@@ -84,12 +84,15 @@ class BackendCopy:
             self._spool.commit()
         state = self.wal.recovery().hard_state
         header = self._header
-        # This log, though intact, may be the recent replacement for a lost one. The
-        # member has then forgotten its term, and could follow a deposed leader.
-        # ``rebuild`` prevents that, but only until the member has applied the entry
-        # that records the new log's ID. The snapshot may contain that entry, and so end
-        # the protection. Its term is then at least that entry's. So raise our term to
-        # the snapshot's, which makes Raft itself reject older leaders.
+        # Raise our term to the snapshot's. That matters after two repairs in a row:
+        #
+        # 1. The member loses its log in term 5, and gets an empty one, without a term.
+        # 2. Until it has caught up, ``rebuild`` keeps it from following the deposed
+        #    leader of term 4.
+        # 3. Its backend is damaged too. This snapshot, from term 5, makes it catch up
+        #    without a message from the leader, so ``rebuild`` no longer protects it.
+        #
+        # With term 5 in the log, Raft itself rejects the deposed leader.
         term = max(state.term, header.term)
         vote = state.vote if term == state.term else 0
         self.wal.append(HardState(term, vote, self._commit_index), [])

@@ -7,12 +7,12 @@ So every log gets an ID when it is created. A member *publishes* the ID through 
 entry, which adds it to the member list. It also sends the ID with its votes and vote
 requests, and peers ignore these if the ID differs from the published one.
 
-A repair gives a member an empty *replacement log*, whose ID has a special prefix. The
-leader publishes that ID, but a lagging peer still has the old one, and would ignore the
-member's votes even after the repair. So peers accept any ID with the prefix, and the
-member itself abstains until it has applied the entry that publishes its new ID. Every
-committed entry that it once acknowledged precedes that entry, so its log is then
-complete again (``rebuild``).
+The exception is a *replacement log*: the empty log that a repair gives to a member, and
+whose ID has a special prefix. Suppose that C is repaired, and its new ID is published
+while B is down. Then the leader fails, and B returns. B still has C's old ID, so it
+would ignore C's vote, and the two could elect no leader. Peers therefore accept any ID
+with the prefix. That is safe because C itself does not vote until it has applied the
+entry that publishes the ID, and so has all earlier entries again (``rebuild``).
 """
 
 from __future__ import annotations
@@ -78,8 +78,9 @@ def is_rebuilding(cluster: ClusterState, member_id: int, log_id: int) -> bool:
 def has_published(wal: Wal, applied: int, log_id: int) -> bool:
     """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
 
-    If so, a replacement log is complete, although ``is_rebuilding`` returns True until
-    that entry is applied. A complete log is enough to allow ``--force-new-cluster``.
+    ``--force-new-cluster`` is refused on a member whose replacement log is incomplete.
+    A member that has stored this entry, but stopped before it applied it, has a complete
+    log, although ``is_rebuilding`` still returns True.
     """
     index = max(applied + 1, wal.first_index())
     while index <= wal.last_index():

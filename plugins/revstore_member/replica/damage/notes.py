@@ -7,7 +7,7 @@ damaged. Two of them are *restrictions*, which keep the member from starting:
     note       means                                           ends with
     ---------  ----------------------------------------------  ----------------------
     outdated   its log has lost acknowledged entries           a repair with a new log
-    diverged   its history contradicts the cluster's           an operator's decision
+    diverged   its log contradicts the leader's                an operator's decision
 
 A *repair* replaces a member's damaged data with a copy from its peers. It first *sets
 the files aside*, by moving them to the subdirectory ``damaged``. ``RepairFiles``

@@ -1,29 +1,18 @@
-"""A healthy member's side of a peer's repair. It serves two calls.
+"""Serves the two requests that a damaged member sends to a healthy one.
 
-``COPY`` is from a peer whose backend is damaged. Any member can send it a snapshot.
+In etcd, an operator replaces a member whose data is damaged. Here the member repairs
+itself, and what it asks for depends on what it has lost:
 
-``FENCE`` is from a peer that has replaced its lost log with an empty one. That caller
-has forgotten its votes, but a candidate may still count one. If the caller voted again,
-one term could have two leaders. So it first asks the leader to commit the *fence*, an
-entry that *publishes* the new log's ID: it records the ID in the member list.
+    it has lost   request    sent to      which then
+    ------------  ---------  -----------  --------------------------------------------
+    its backend   ``COPY``   any member   sends it a snapshot
+    its log       ``FENCE``  the leader   commits an entry that records the ID of its
+                                          new, empty log, and then refills that log
 
-The caller acknowledges nothing until the leader confirms that the fence is committed.
-So the fence is on a quorum of other members, and every quorum includes one of them.
-That member rejects a candidate that lacks the fence. A candidate that has counted a
-forgotten vote does lack it, because its campaign began before the fence existed.
-``rebuild`` has the caller's rules.
-
-The leader takes the first step that applies. If that is a proposal, it starts over once
-the proposal has been applied:
-
-    finding                                  step
-    ---------------------------------------  ----------------------------------------
-    the ID is not that of a replacement log  refuse
-    the caller is unknown, or we don't lead  refuse
-    the new log's ID is not published        propose the fence
-    the caller has a CORRUPT alarm           propose to clear the alarm
-    otherwise                                forget the caller's acknowledgements,
-                                             and confirm the fence in the response
+That entry is the *fence*. The damaged member acknowledges nothing until the leader has
+confirmed it. So the commit proves that the leader has a quorum without that member, which
+has forgotten its term and could not tell a deposed leader from the current one.
+``Rebuild.admits`` shows the failures that this prevents.
 """
 
 from __future__ import annotations
@@ -50,13 +39,11 @@ from revstore_member.state.requests import OnResponse, Tag
 LOG = logs.get(__name__)
 
 FENCE = "Fence"
-"""The peer call that asks the leader for the fence.
-
-The request is the new log's ID. The response is the leader's term, then an index at or
-after the fence.
+"""The request has the new log's ID. The response has the leader's term, and then its
+commit index, which is at or after the fence.
 """
 COPY = "Copy"
-"""The peer call that makes any member send a snapshot; see ``backend_copy``."""
+"""The request and the response are empty. The snapshot is sent separately."""
 UINT64 = Struct(">Q")
 
 
@@ -92,7 +79,7 @@ class RebuildService:
             calls.serve(COPY, self._serve_copy)
 
     def _serve_copy(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        """Send a snapshot of this member's backend, even as a follower."""
+        """Send a snapshot. A follower can too: a backend has only committed entries."""
         links = self._connectivity.links
         if find_peer(self._cluster, sender) is None:
             respond(errors.MEMBER_NOT_FOUND)
@@ -112,11 +99,22 @@ class RebuildService:
             respond(b"")
 
     def _serve_fence(self, sender: int, body: bytes, respond: OnResponse) -> None:
-        """Take the next step for a fence. Each applied proposal leads back here."""
+        """Commit the fence for the sender's new log, and then confirm it.
+
+        The first row that matches applies. Once a proposal has been applied, this method
+        runs again, so one request can pass through all of the last three rows.
+
+            finding                                     action
+            ------------------------------------------  -------------------------
+            the log was not created by a repair         refuse
+            the sender is no member, or we do not lead  refuse
+            the member list has another log ID for it   propose the fence
+            the sender has a CORRUPT alarm              propose to clear the alarm
+            otherwise                                   confirm
+        """
         log_id = UINT64.unpack(body)[0] if len(body) == UINT64.size else 0
-        # A repair gives the new log an ID with a special prefix, which makes its member
-        # abstain until it has applied the fence. With any other ID, the member could
-        # vote while it still lacks entries that it once acknowledged.
+        # A repair gives the new log's ID a special prefix. Only that prefix keeps the
+        # sender from voting while it still lacks entries that it once acknowledged.
         if not is_replacement(log_id):
             respond(errors.bad_request("not the ID of a replacement log"))
             return
@@ -140,11 +138,11 @@ class RebuildService:
             tag = Tag.CLUSTER_MEMBER_ATTR_SET
             self._proposer.propose_as_leader(tag, fence, on_applied)
         elif disarm is not None:
-            # The alarm is about the caller's old data, which the repair has replaced.
+            # The alarm is about the sender's old data, which the repair has replaced.
             self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
         else:
-            # The caller no longer has the entries that it acknowledged. Reset Raft's
-            # record of them, or we would never send them again.
+            # If the sender had acknowledged entry 100, Raft would go on with entry 101,
+            # since a match index never decreases. Reset it, for the log is now empty.
             self._consensus.report_new_log(sender)
             respond(UINT64.pack(self._view.term) + UINT64.pack(self._view.commit))
 

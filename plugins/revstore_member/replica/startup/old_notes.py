@@ -1,24 +1,22 @@
-"""Converts the files in which a data directory used to record forced recoveries.
+"""Upgrades a data directory's record of past starts with ``--force-new-cluster``.
 
-A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
-removes all others and continues alone. Each is recorded in ``Recoveries``, which the
-cluster replicates. An older directory has up to three files (*notes*) instead:
+As in etcd, a member that starts with that flag removes all others, and continues alone.
+Unlike in etcd, members remember such a *forced recovery*, so that two halves of a cluster
+do not both serve by accident. They keep it in the store, as ``Recoveries``.
 
-``forcings.json``
-    The recoveries in which this member was the survivor. They go into
-    ``Recoveries.forced``.
-``outlived.json``
-    A member normally stops serving when it learns that a survivor has removed it. But
-    if its cluster has kept a quorum without the survivor, it keeps serving, even after
-    a restart. This file lists the recoveries for which that was so, by their times,
-    which serve as IDs. They go into ``Recoveries.splits``.
-``member/archive.json``
-    Its field ``is_forced`` means that the operator used ``--force-new-cluster`` to keep
-    this data, although the archive (the continuous backup) had later writes. It becomes
-    a recovery with ``is_chosen``, so that the member can start despite those writes.
+Release 0.7.0 used small files instead, which a start converts:
 
-The conversion changes only this member's record. The peers get the additions from
-``revstore_features.integrity.identity.record_sync``.
+    file                 what it says                            becomes
+    -------------------  --------------------------------------  ---------------------
+    forcings.json        "I was started with the flag, and       ``Recoveries.forced``
+                         removed B and C."
+    outlived.json        "A has removed me in that way, but I    ``Recoveries.splits``
+                         still had a quorum, so I may serve."
+    member/archive.json  "My continuous backup had writes that   ``Recoveries.forced``,
+    with ``is_forced``   I lack. The operator has used the flag  with ``is_chosen``
+                         to give them up, so I may serve."
+
+This changes only the member's own store. It tells its peers later, once it runs.
 """
 
 from __future__ import annotations
@@ -37,44 +35,60 @@ from revstore_member.state.apply.recoveries import add_forced_recoveries
 from revstore_member.state.mvcc.store import Store
 
 ARCHIVE_FILE = "member/archive.json"
-"""The archive still uses this file, so only its field ``is_forced`` is removed."""
+"""This file is still in use, so only its field ``is_forced`` is removed."""
 
 
 def convert_notes(
     files: Files, wal: Wal, store: Store, member_id: int, unix_time: float
 ) -> None:
-    """Convert and remove the notes, if there are any. Raises: StorageError.
+    """Move the files' content into the store. Raises: StorageError.
 
-    ``is_forced`` was stored without a time, so its recovery is dated ``unix_time``.
+    ``unix_time`` is the current time. It dates ``is_forced``, which has no time of its own.
     """
-    noted = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
+    listed = read_note(files, layout.FORCINGS, tuple[ForcedRecovery, ...]) or ()
     splits = read_note(files, layout.OUTLIVED, frozenset[float]) or frozenset()
     archive_fields = read_note(files, ARCHIVE_FILE, dict[str, Any]) or {}
-    was_chosen = archive_fields.pop("is_forced", False)
-    if not (noted or splits or was_chosen):
+    had_is_forced = archive_fields.pop("is_forced", False)
+    if not (listed or splits or had_is_forced):
         return
-    # An operator may have undone a recovery by copying a backup over the directory.
-    # That replaces the log, but does not delete the note. So a recovery counts only if
-    # the log still shows the removal of the peers.
-    removed = logged_removals(wal, store)
-    # The old format names no survivor, because a member noted only its own recoveries.
-    recoveries = [
+
+    # The old format does not say who was started with the flag: it was this member.
+    forced = [
         replace(recovery, survivor=member_id)
-        for recovery in noted
-        if recovery.removed <= removed
+        for recovery in _still_in_effect(listed, wal, store)
     ]
-    if was_chosen:
-        recoveries.append(ForcedRecovery(unix_time, survivor=member_id, is_chosen=True))
-    add_forced_recoveries(store, Recoveries(forced=tuple(recoveries), splits=splits))
+    if had_is_forced:
+        forced.append(ForcedRecovery(unix_time, survivor=member_id, is_chosen=True))
+    add_forced_recoveries(store, Recoveries(forced=tuple(forced), splits=splits))
+
     if store.backend.capabilities.persistent:
-        # Sync the record before deleting the notes, or a crash could lose both.
+        # Sync the store before deleting the files, or a crash could lose both.
         store.flushes.flush(sync=True)
         files.write_note(layout.FORCINGS, None)
         files.write_note(layout.OUTLIVED, None)
-    elif was_chosen:
-        # A backend in memory forgets the record, so each start converts the notes again.
-        # Move the choice into a note that has its date. The later of two choices wins,
-        # so a new date at each start would override one that was made elsewhere since.
-        files.write_note(layout.FORCINGS, msgspec.json.encode(recoveries))
-    if was_chosen:
+    elif had_is_forced:
+        # A backend in memory loses the result, so the files stay, and every start
+        # converts them again. But ``is_forced`` must not get a new date each time:
+        #
+        #   Monday     This member converts ``is_forced``.
+        #   Tuesday    It is down. The operator restores its backup as a replacement.
+        #   Wednesday  It starts again, and finds the replacement's writes in the backup.
+        #
+        # The operator's later decision wins, so this member must stop. With Wednesday's
+        # date, it would serve. So save Monday's, in the file that has dates.
+        files.write_note(layout.FORCINGS, msgspec.json.encode(forced))
+    if had_is_forced:
         files.write_note(ARCHIVE_FILE, msgspec.json.encode(archive_fields))
+
+
+def _still_in_effect(
+    recoveries: tuple[ForcedRecovery, ...], wal: Wal, store: Store
+) -> list[ForcedRecovery]:
+    """Leave out the recoveries whose removals the log no longer shows.
+
+    An operator starts A with the flag, which removes B and C, and then undoes that by
+    copying yesterday's files over A's directory. B and C are members again, but
+    ``forcings.json`` is still there. If A reported that recovery, they could stop.
+    """
+    removed = logged_removals(wal, store)
+    return [recovery for recovery in recoveries if recovery.removed <= removed]
