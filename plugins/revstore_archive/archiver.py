@@ -1,24 +1,26 @@
-"""The listener that archives a member: it runs the workers, and reports their metrics.
+"""Backs up a running member continuously: it runs the threads, and reports metrics.
 
-The member's thread only appends committed entries to the *backlog*, in memory. All I/O
-runs on five worker threads, so a slow bucket never delays a write:
+The leader uploads a full copy of the store now and then, a *base backup*, and all
+committed entries after it, in numbered *segments*. The member's own thread only adds
+entries to a queue in memory, the *backlog*. Five other threads do all I/O, so a slow
+bucket never delays a write:
 
 ===========  =====================  ===================================================
 worker       module                 job
 ===========  =====================  ===================================================
-segments     ``segments.py``        upload the entries, in numbered *segments*
-bases        ``bases.py``           upload *base backups*, full copies of the store
-maintenance  ``maintenance.py``     check that a restore would work; merge and expire
+segments     ``segments.py``        on the leader, upload the backlog's entries
+bases        ``bases.py``           on the leader, upload base backups
+maintenance  ``maintenance.py``     on the leader, read uploads back; merge and expire
 times        ``commit_times.py``    save the entries' commit times on the local disk
 audit        ``follower_check.py``  on a follower, check that the leader archives
 ===========  =====================  ===================================================
 
-The first three work only on the *writer*: the leader, once its *takeover* has found the
-place in the archive to upload to. Before a member serves or uploads, ``start_check.py``
-stops it if its data is older than the archive's.
+A successful upload does not prove that a restore would work: the base backup may be
+unfinished, or the bucket may have lost it. So the metrics and the shutdown count
+uploads only once the maintenance worker's check has passed.
 
-A restore needs a base backup as well as the segments. So uploads count as restorable
-only once the maintenance worker has read some of both back, in its *chain check*.
+Before a member serves or uploads, ``start_check.py`` stops it if its data is older than
+the archive's.
 """
 
 from __future__ import annotations
@@ -88,13 +90,16 @@ class Archiver(Listener):
             worker.start()
 
     def _on_takeover(self, state: WriterState, first: PendingBase | None) -> None:
-        """Wake the base uploader. If a new span begins, ``first`` is its first base."""
+        """Wake the base uploader: as the new leader, we have found where to upload.
+
+        If we cannot continue an earlier backup, ``first`` is the base to start with.
+        """
         if first is not None:
             self._bases.begin_span(state, first)
         self.workers["bases"].wake()
 
     def _current(self) -> WriterState | None:
-        """Return the writer's state, while this member may upload."""
+        """Return the uploading threads' shared state, or None if we may not upload."""
         feed = self._feed
         if self._is_closed or not feed.is_leader() or feed.is_damaged():
             return None
@@ -123,11 +128,11 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # If a diverged copy of this store has written to the archive, a message lists
-        # the archived revisions above ``shared_revision`` as the copy's. It must not
-        # list revisions that another process of this store may have uploaded. Those are
-        # in *late* entries, which an earlier process or another leader committed, and
-        # in a Raft snapshot, which arrives as an empty batch.
+        # ``shared_revision`` serves only the message "the archive has revisions N to M,
+        # which this store lacks". Say that we uploaded up to revision 90, and then
+        # another leader committed 91 to 100. It may have uploaded them too, and we do
+        # have them, so N must be 101. ``late_count`` counts the entries that another
+        # leader or an earlier process committed. An empty batch is a Raft snapshot.
         if batch.late_count or not batch.entries:
             self._backlog.shared_revision = batch.end.revision
         for dated in self._commit_times.with_saved_times(batch):
@@ -140,16 +145,20 @@ class Archiver(Listener):
     def _lag_s(self) -> float:
         """Return the age of the oldest change that is not known to be restorable.
 
-        On a follower, that is a change that its audit did not find in the archive. On a
-        leader, it is the oldest entry with client data that awaits its upload. Until a
-        chain check has passed, even uploads are not known to be restorable, so the wait
-        for that check counts too.
+        ===========================  ================================================
+        member                       the age counts from
+        ===========================  ================================================
+        leader, its check passed     the oldest client request that awaits its upload
+        leader, no check passed yet  that request or, if earlier, the start of the
+                                     wait for a check, such as its election
+        follower                     a change that it did not find in the archive
+        ===========================  ================================================
         """
         if self._feed.is_leader():
             segments = self._segments
             if (state := segments.writer_state) is not None:
                 unchecked_since_us = state.unchecked_since_us
-            else:  # The takeover has not finished.
+            else:  # We have not yet found where to upload.
                 unchecked_since_us = segments.unchecked_since_us
             times_us = (unchecked_since_us, self._backlog.waiting_since_us)
             since_us = min(filter(None, times_us), default=None)
@@ -161,7 +170,7 @@ class Archiver(Listener):
         return max(now_us() - since_us, 1) / 1e6
 
     def _lasting_failures(self) -> int:
-        """Count the non-transient failures to upload a base or to check the chain."""
+        """Count the non-transient failures to upload a base or to read uploads back."""
         return sum(
             self.workers[name].lasting_failures for name in ("bases", "maintenance")
         )
@@ -213,9 +222,9 @@ class Archiver(Listener):
     def drain(self) -> bool:
         """Return True once shutdown need not wait for the archive any longer.
 
-        It waits for the last segment, and then for a passed chain check, because
-        segments are of no use without a base backup. A failure that a retry will not
-        cure ends the wait.
+        It waits for the last segment, and then for the maintenance worker's check,
+        because segments are of no use without a base backup. A failure that a retry
+        will not cure ends the wait.
         """
         if self._failures_at_drain is None:
             self._failures_at_drain = self._lasting_failures()

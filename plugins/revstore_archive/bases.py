@@ -1,25 +1,21 @@
 """Uploads base backups: full copies of the store, on which a restore replays the log.
 
-The log is uploaded in numbered *segments* (``segments.py``). A *span* is a series of
-segments without a gap, with its bases, and its *tail* is the last segment. A base is
-taken in these cases:
+The leader uploads its log in numbered *segments* (``segments.py``). A *span* is a
+folder of segments without a gap, with their bases, and its *tail* is the last segment.
+The leader takes a base in these cases:
 
 =====================================  ===============================================
 the span has no base                   nothing can be restored without one
-the chain check has failed             the base or a later segment is lost or damaged
+the base or a later segment is bad     ``maintenance.py`` has failed to read it back
 ``--archive-base-interval`` is over    the retention can then delete the older objects
 the log after the base has grown long  replaying it would make a restore slow
 =====================================  ===============================================
 
-The *chain check* is not done here. ``maintenance.py`` reads back the newest base and
-the segments after it, just after each new base and then every
-``--archive-check-interval``. It reports the result in the ``WriterState``.
-
 A base is uploaded in parts. Its header goes last, so a base with a header is complete.
 
-Only the *writer*, the leader that uploads the segments, takes bases. Its
-``WriterState`` lasts for as long as it writes to one span. An upload is abandoned as
-soon as the state that it began with has ended or been replaced.
+An upload can take minutes, in which the member may lose the leadership or move on to
+another span. Its ``WriterState`` is then dropped or replaced. So each upload keeps the
+state that it began with, and is abandoned once that is no longer the current one.
 """
 
 from __future__ import annotations
@@ -53,7 +49,7 @@ this multiple of that base's size.
 """
 DELAY_MAX_S = 600.0
 """The longest back-off between two bases. The back-off doubles with each base, until
-one passes the chain check. Otherwise, a bucket that is full, or loses objects, would
+one has been read back. Otherwise, a bucket that is full, or loses objects, would
 get one base after another.
 """
 
@@ -61,8 +57,8 @@ get one base after another.
 class _WriterStoppedError(Exception):
     """Abandons an upload, because the member no longer writes to that span.
 
-    ``step`` suppresses it. The member may have begun another span, whose base a
-    shutdown must wait for. A non-transient error from ``step`` would end that wait.
+    This is no failure, so ``step`` suppresses it. The member may have begun another
+    span, whose first base a shutdown must wait for, and a failure would end that wait.
     """
 
 
@@ -124,12 +120,13 @@ class BaseUploader:
 
     def step(self) -> bool:
         """Upload a base if one is due; return whether more may be due."""
-        # The segment uploader's thread queues a new span's first base, and then makes
-        # the span's state current. Read the state before the queue. Otherwise, we could
-        # see an empty queue and then the new state, and take a second base.
+        # To start a span, the segment uploader's thread (1) queues its first base, and
+        # (2) makes its state current. We read the two in the opposite order. Otherwise,
+        # we could find the queue empty before (1), find a span without a base after
+        # (2), and take a second base.
         state = self._current()
-        # If we lead but have no state, that thread may be between its two steps. The
-        # first base would be discarded as obsolete below, so leave it in the queue.
+        # A leader without a state may be between (1) and (2). Its first base would look
+        # obsolete, so leave that in the queue.
         if self._first_bases and (state is not None or not self._feed.is_leader()):
             first = self._first_bases.popleft()
             with closing(first.backup.stream), suppress(_WriterStoppedError):
@@ -138,7 +135,7 @@ class BaseUploader:
             return True
         if state is None:
             return False
-        # ``unchecked_since_us`` is None once the chain check has passed.
+        # ``unchecked_since_us`` is None once ``maintenance.py`` has read the base back.
         has_passed_check = state.base is not None and state.unchecked_since_us is None
         if has_passed_check and state.base is self._uploaded:
             # The bucket has kept our last base, so the back-off ends.
@@ -197,7 +194,8 @@ class BaseUploader:
             raise Unavailable("the member could not flush its data")
         last_entry_us = self._upload_segments_to(state, stream.position.index)
         # If the clock has gone back, the base could look older than its last entry. A
-        # restore to a time between the two would then wrongly include that entry.
+        # restore to a time between the two would then wrongly include that entry. (If
+        # the entry's time is unknown, it is 0, and the backup's own time has to do.)
         time_us = max(backup.time_us, last_entry_us)
         self.uploading = base_id = catalog.new_base_id(stream.position.index)
         self._uploaded = None
@@ -241,19 +239,19 @@ class BaseUploader:
     def _upload_segments_to(self, state: WriterState, index: int) -> int:
         """Upload the entries up to a base's ``index``, before the base itself.
 
-        Another store, started from a copy of our disk, may have continued the span with
-        different entries. A restore would then replay those on our base. Uploading the
-        base would not reveal this, because its name is unique. Uploading a segment
-        does, because the other store has taken its number.
+        Say that the span ends with segment 7, at entry 100. A store on a copy of our
+        disk uploads its own entries 101 to 110 as segment 8. If we then uploaded a base
+        at our entry 105, a restore would replay the copy's 106 to 110 on our data.
+        Nothing would stop that upload, because a base has a unique name. But our own
+        segment 8 is refused, and we raise ConflictError.
 
-        Returns the time of the entry ``index``, as a lower bound for the base's time.
-        The tail's header has only the time of its last entry. So if the tail goes
-        beyond ``index``, the result is 0, and the base keeps the backup's own time.
-        That is too early only if the clock went back between the entry and the backup.
+        Returns the time of entry ``index``, or 0 if the last segment ends beyond it. A
+        segment's header has only the time of its last entry.
         """
         last = self._upload_to(state, index)
         head = catalog.read_head(self._archive, state.span, problems=[])
-        # A head beyond our own tail was written by someone else.
+        # A merge may have freed the name of the other's segment 8, so that ours was
+        # accepted. The span's ``head``, a recent segment's number, is then beyond ours.
         if last is None or head > state.tail.number:
             raise ConflictError("another member or span has taken over")
         return last.header.time_us if last.header.end.index == index else 0

@@ -1,10 +1,13 @@
 """Finds what an archive contains, from listings and the unencrypted headers.
 
-A *timeline* is one store's history. A *span* is a section of it without gaps, and is
-named ``TIMELINE/NUMBER``. It has *base backups*, full copies of the store, and numbered
-*segments* with the log entries after them. Its *tail* is the last segment. Its *head*
-is a small object with the number of a recent segment; *marks* replace it in a bucket
-that forbids overwriting. ``objects.py`` has the names of all of these.
+An archive has a folder for each store's history, a *timeline*. That has a subfolder for
+each stretch that was uploaded without a gap, a *span*, named ``TIMELINE/NUMBER``. A
+span has *base backups*, full copies of the store, and numbered *segments* with the log
+entries after them. ``objects.py`` shows the layout.
+
+If segments 99 and 100 were lost, a listing would just seem to end at 98. So the leader
+regularly stores its latest number in the span's object ``head``. If that says 100, a
+reader reports the loss, instead of silently restoring an older state.
 
 The leader may upload, merge and expire objects during any of these reads, so a missing
 object is looked for again before it counts as lost. Where a function takes
@@ -99,7 +102,7 @@ class Span(NamedTuple):
 
     @property
     def has_base(self) -> bool:
-        """True if the span has a real base backup, and not just a stand-in."""
+        """True if the span has a real base, not just one from ``_parent_as_base``."""
         return any(not base.is_stand_in for base in self.bases)
 
     def moments(self) -> list[Moment]:
@@ -231,8 +234,8 @@ def has_expired(archive: Archive, span: str, base: BaseHeader) -> bool:
 
     If so, a missing part or segment is no sign of damage.
     """
-    # A restore from a stand-in needs the span's first segments. Those can expire as
-    # soon as the span has a real base.
+    # A base from ``_parent_as_base`` has no header to look for. A restore from it needs
+    # the span's first segments, which can expire as soon as the span has a real base.
     if base.is_stand_in:
         return bool(read_bases(archive, span, []))
     return archive.bucket.get(f"{span}/bases/{base.id}") is None
@@ -250,9 +253,10 @@ def read_head(archive: Archive, span: str, problems: list[str]) -> int:
 
 
 def write_mark(archive: Archive, span: str, number: int) -> None:
-    """Record a recent segment's number, as the head does, but under a new name.
+    """Record a segment's number in a bucket that forbids overwriting the head.
 
-    The object ``marked`` only tells readers that the span has marks to list.
+    Each number gets an object of its own, a *mark*, and readers take the highest. The
+    object ``marked`` only tells them that the span has marks to list.
     """
     archive.write(f"{span}/marked", Head(number))
     archive.write(f"{span}/marks/{numbered(number)}", Head(number))
@@ -269,12 +273,11 @@ def read_marks(archive: Archive, span: str) -> list[int]:
 
 
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
-    """Return whether the head shows that someone else has written segment ``number``.
+    """Return whether the head shows that another leader has written segment ``number``.
 
-    A deposed leader may still be uploading while its successor writes to the same span.
     Pass the number of a segment that the caller has just written, or will write next.
-    The caller has not put that number in the head yet. So if the head has that number
-    or a higher one, a successor wrote it.
+    Say that is 8. The caller itself has put at most 7 in the head. So if the head says
+    8 or more, another leader has been there, and the caller must stop.
     """
     return read_head(archive, span, []) >= number
 
@@ -282,7 +285,7 @@ def is_overtaken(archive: Archive, span: str, number: int) -> bool:
 def has_vanished(archive: Archive, tail: Tail) -> bool:
     """Return whether a directory has lost a whole span, as when a mount changes.
 
-    The writer polls this, so a remote bucket is not asked: each call would cost money.
+    The leader polls this, so a remote bucket is not asked: each call would cost money.
     """
     bucket, span = archive.bucket, tail.span
     if bucket.is_remote or bucket.stat(span, [single(tail.number).path]):
@@ -318,11 +321,13 @@ def read_timeline(archive: Archive, timeline: str) -> list[Span]:
 
 
 def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
-    """Return a stand-in for a span's missing base, or [] if there can be none.
+    """Return a made-up base for a span that has none yet, or [] if there can be none.
 
-    A timeline's first base is a copy of the state that its store began with, its
-    *parent*. That may be an empty store, or a moment of an older timeline in this
-    archive. A restore can rebuild either, so it need not wait for that base's upload.
+    Store B is restored from A's backup, at revision 50. It archives its writes 51 to
+    60, and loses its disk before its first base is complete. Those writes can still be
+    restored: restore A's revision 50 again, and replay B's segments on that. A's
+    revision 50 is B's *parent*, and the header returned here *stands in* for it. The
+    parent of a store that began empty is the empty store.
     """
     timeline = span.partition("/")[0]
     if span != span_name(timeline, 1):  # A later span begins after a gap.
@@ -333,8 +338,8 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     except DamagedObjectError:
         return []
     parent = start.origin.parent
-    # If the store took writes before its timeline started, the parent lacks them. The
-    # writer sets ``is_start`` or ``bumped_to`` only if there were no such writes.
+    # If B had written 51 to 55 before it began to archive, neither the parent nor the
+    # segments would have those. A leader sets one of these fields only if it did not.
     begins_with_parent = parent is not None and (parent.is_start or parent.bumped_to)
     if not begins_with_parent:
         return []

@@ -56,11 +56,11 @@ def order_times(
         elif time_us >= last_us - SKEW_MAX_US:
             ordered[offset] = last_us
         else:
-            # Estimate what the clock showed just before it was set back: the last
-            # entry's time, plus the time for which the store was then idle. Monotonic
-            # time is recorded once per segment, so the idle time is known only for a
-            # segment's first entry. Add at least 1, because a pass ends before
-            # ``from_us``, and must include its last entry.
+            # The last entry was at 10:20, and the store was then idle for ten minutes.
+            # So the clock showed about 10:30 when it was set back. The idle time is
+            # known only for a segment's first entry, because monotonic time is recorded
+            # once per segment. Add at least 1: a pass ends before ``from_us``, and must
+            # include its last entry.
             idle_us = max(elapsed_us - previous.elapsed_us, 1) if offset == 0 else 1
             from_us = last_us + idle_us
             steps += (ClockStep(first_index + offset, from_us, to_us=time_us),)

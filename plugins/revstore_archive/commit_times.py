@@ -72,9 +72,10 @@ class CommitTimes:
         """Yield a batch's entries, with the times that an earlier process has saved.
 
         After a restart, entries come from the log again, without their times and
-        revisions. The records supply both. A ``CommittedBatch`` holds only one
-        revision, that of its last entry. To keep each record's revision, the batch is
-        split into smaller ones, one for each record.
+        revisions. The records supply both. Say that the batch has the entries 1 to 9,
+        and the file has records for 1 to 4 and for 5 to 7. This yields three batches: 1
+        to 4 and 5 to 7 with their saved times, and 8 to 9 as they came. One would not
+        do, because a batch holds only the revision of its last entry.
         """
         records, entries = self._records, batch.entries
         first = batch.end.index + 1 - len(entries)

@@ -119,8 +119,8 @@ class FollowerCheck:
 
     def _is_archived(self, change: _Change) -> bool:
         """Return whether this store's uploads have reached a change."""
-        # Several stores may write to one archive. The tails (last segments) of ours
-        # share a store ID with this member.
+        # Several stores may write to one archive, and ``tails`` has each one's last
+        # upload. Ours has one of the random IDs of our members' logs.
         ids = self._feed.store_ids()
         return any(
             tail.header.store_ids & ids

@@ -2,8 +2,7 @@
 
 A *timeline* is one store's history, and a *span* is a section of it without gaps. A
 span has *base backups*, full copies of the store, and numbered *segments* with the log
-entries after them. ``__init__.py`` defines the other terms, and ``objects.py``
-shows how a header and a body are stored.
+entries after them. ``objects.py`` shows how a header and a body are stored.
 
 Each segment's header repeats all that is known about its timeline, because older
 segments expire. Times are Unix microseconds.
@@ -40,15 +39,15 @@ class Parent(msgspec.Struct, frozen=True):
     was_newest: bool = False
     """True if the restore had no target, so it was meant to lose no write."""
     is_start: bool = False
-    """True if the new timeline starts with exactly this state. Until its first base
-    backup is complete, a reader can then restore this state again in place of the base.
+    """True if the store began to archive at exactly this state, before any write. Until
+    its first base backup is complete, a reader can restore this state in its place.
     """
     drops_nospace: bool = False
     """True if the restore cleared NOSPACE alarms. A reader that repeats it must too."""
     bumped_to: int = 0
-    """Set instead of ``is_start`` if the timeline starts with this state, but after a
-    jump: the restore raised the revision to this one. A reader that repeats the restore
-    must repeat the jump.
+    """Set instead of ``is_start`` if the restore also raised the revision. It is 1000
+    if revision 50 was restored, and the store went on at 1000. A reader that repeats
+    the restore must raise the revision too.
     """
     is_automatic: bool | None = None
     """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
@@ -59,28 +58,32 @@ class Parent(msgspec.Struct, frozen=True):
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The ancestry of a timeline. It is fixed when the timeline starts."""
+    """The ancestry of a timeline. It is fixed when the timeline starts.
+
+    The fields' examples are for a store B that was restored to revision 50 of store A.
+    """
 
     family: str = ""
-    """A random ID, shared by a store and those that were restored from its archive."""
+    """A random ID, which B inherits from A. Unrelated stores have different ones."""
     revision: int = 0
-    """The revision that the store inherited. Later ones are the timeline's own. It is 0
-    only in headers that lack an origin.
+    """The last revision that the store inherited rather than wrote: 50, unless the
+    restore raised it. It is 0 only in headers that lack an origin.
     """
     seen: tuple[str, int] | None = None
-    """Where the previous timeline ended when this one started: its last span, and the
-    number of that span's last segment. None if the archive looked empty. If that timeline
-    has grown since, two stores ran at once.
+    """Where the previous timeline, A's, ended when B's started: its last span, and the
+    number of that span's last segment. If A's has grown since, the two stores ran at
+    once. None if the archive looked empty.
     """
     parent: Parent | None = None
-    """None if the store's first state cannot be found in this archive."""
+    """A's state at revision 50. None if that cannot be found in this archive."""
     first_revision: int = 0
-    """The revision of the first base backup, or 0 in headers that lack the field. It is
-    above ``revision`` if, say, the store took writes before the timeline started.
+    """The revision of the first base backup: 55 if B took five writes before it began
+    to archive. It is 0 in headers that lack the field.
     """
     succeeds: str = ""
-    """The family that this store left, when ``--force-new-cluster`` chose its data over
-    that family's later writes.
+    """Set if a store lacked writes that its timeline had, and an operator started it
+    anyway, with ``--force-new-cluster``. It then gets a new family, and this is the old
+    one, so that a restore prefers the new family without asking.
     """
 
 
@@ -135,15 +138,15 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     drops it, so it can be None even after segments that have it.
     """
     skipped: tuple[int, int] | None = None
-    """The store's jump after its restore. ``(50, 1000)`` means that it was restored to
-    revision 50, and went on at 1000 to get above all that clients had seen. Revisions 51
-    to 999 never existed in it.
+    """Set if the store's restore raised the revision. ``(50, 1000)`` means that it was
+    restored to revision 50, and jumped to 1000 to get above all that clients had seen.
+    Revisions 51 to 999 never existed in it.
     """
     chosen_at: float | None = None
-    """The Unix time, in seconds, at which an operator last *chose* the store's data, by
-    adding ``--force-new-cluster``. It is 0 if that never happened, and None in headers
-    that lack the field. A member that lacks this timeline's writes may start only if
-    its own data was chosen later (``start_check.py``).
+    """The Unix time, in seconds, at which an operator last started this store with a
+    new ``--force-new-cluster``. It is 0 if that never happened, and None in headers
+    that lack the field. A member that lacks this timeline's writes may start only if it
+    was forced later, because the operator's last decision counts (``start_check.py``).
     """
 
     @property
@@ -208,7 +211,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
     """Describes a base backup. It is written after all the parts."""
 
     id: str
-    """Empty only in a stand-in base."""
+    """Empty only if ``is_stand_in``."""
     position: LogPosition
     time_us: int
     """The time at which the backup was opened."""

@@ -8,11 +8,11 @@ merged: the segments after the newest base backup (``chain.py``).
 Invariants:
 
 1. A file is deleted only after a larger one with all its entries has been read back.
-2. Only segments below the *head* are merged. The head is a small object in which the
-   leader records a recent segment's number. A deposed leader normally notices its
-   successor because the name of its next segment is taken. But a merge frees that
-   name, and the upload then succeeds. So a leader reads the head after each upload: if
-   it has reached the new segment's number, another leader was there first.
+2. Only segments below the *head* are merged: the number of a recent segment, which the
+   leader stores in the bucket. Say that leader A stalls before it uploads segment 8. B
+   is elected, uploads 8 to 100, and merges 1 to 60, which deletes segment 8. A wakes
+   up, and its upload succeeds, although a taken name should have stopped it. But A then
+   reads the head, which by this rule is above 60, and so learns of B.
 3. A merge holds about ``MERGED_BYTES`` in memory at most.
 """
 

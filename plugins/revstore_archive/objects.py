@@ -145,8 +145,9 @@ class Archive:
     def _get(self, name: str) -> bytes | None:
         """Download an object, or return None if it does not exist.
 
-        The bucket may refuse only this object, or all of them, as when credentials have
-        expired. Reading another object tells the two cases apart.
+        "Access denied" can mean that our credentials have expired, or that this one
+        object has moved to cold storage. Only the second is damage to the archive.
+        Reading another object tells the two cases apart.
         """
         try:
             data = self.bucket.get(name)

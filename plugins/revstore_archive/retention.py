@@ -125,8 +125,9 @@ def delete_unfinished(
     But a running upload has no header yet either. So this spares the base whose ID
     ``uploading`` returns, and all IDs from ``before`` on.
     """
-    # Look at the parts first, then at the running upload, and at the headers last. In
-    # this order, an upload that finishes meanwhile is spared too.
+    # The order matters. If we listed the headers before asking ``uploading``, an upload
+    # could finish in between, and be in neither. One that starts after the first line
+    # is not in ``started``.
     started = catalog.started_bases(archive, span)
     spared = [uploading(), *catalog.base_ids(archive, span)]
     for base_id in started:

@@ -23,10 +23,10 @@ class Stopwatch:
         self.margin_us = int(retention_s * DOWNTIME_TO_RETENTION_RATIO * 1e6)
         """The most that one downtime adds to the age.
 
-        A *downtime* lasts from the timeline's last upload until a new process first
-        calls ``follow``. No monotonic clock spans it, so the wall clock measures it,
-        and may be wrong. The retention keeps backups for this much longer, so one
-        overestimate expires nothing early.
+        No monotonic clock spans a restart, so the wall clock must measure the time
+        since the last upload. Say that the retention is 10 days, and the store restarts
+        with its clock a year ahead. The age then grows by one day, not by a year. And
+        backups are kept for 11 days by this age, so none expires early.
         """
         self._offset_us = -_monotonic_us()
         self._is_set = False

@@ -92,7 +92,8 @@ class TakeoverWarnings:
     def other_store(self, other: Tail, new: Tail, *, is_counted: bool) -> None:
         """Report an unrelated timeline.
 
-        ``is_counted`` means that ``unknown_past`` has just added to ``gaps``.
+        Pass ``is_counted`` after a call of ``unknown_past`` for the same new timeline,
+        so that one event does not add to ``gaps`` twice.
         """
         if not is_counted:
             self.gaps += 1

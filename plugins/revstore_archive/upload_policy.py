@@ -1,10 +1,8 @@
 """Decides what the segment uploader (``segments.py``) does next. There is no I/O here.
 
-A *segment* is a numbered object with committed entries, and a *span* is a series of
-segments without a gap. In a *takeover*, a new leader finds the span to continue, or
-starts a new one. It is then the *writer*. The span's *head* is a small object with the
-number of a recent segment. A writer's *last chance* to upload comes when it shuts down
-or has lost the leadership.
+The leader uploads committed entries in numbered objects, *segments*, to a folder, its
+*span*. After an election, it must first *take over*: read the archive to find the span
+to continue, or start a new one.
 
 A bucket bills each upload, so the rules let an idle store upload nothing.
 """
@@ -20,7 +18,7 @@ IDLE_INTERVALS = 10
 
 
 class Writer(Enum):
-    """This member's hold on a span."""
+    """What this member knows about the span that it uploads to."""
 
     NONE = auto()
     """It has no span."""
@@ -78,13 +76,13 @@ def is_segment_due(
 ) -> bool:
     """Return whether to upload the waiting entries now, by the first matching row.
 
-    ==============================================  ======
-    the last chance, without a local log            upload
-    no requests wait, and the header is up to date  wait
-    the last chance, or the segment is full         upload
-    an interval has passed                          upload
-    otherwise                                       wait
-    ==============================================  ======
+    ===================================================  ======
+    we are stopping or deposed, and have no local log    upload
+    no requests wait, and the header is up to date       wait
+    we are stopping or deposed, or the segment is full   upload
+    an interval has passed                               upload
+    otherwise                                            wait
+    ===================================================  ======
 
     Args:
         has_requests: some waiting entry is a request, rather than the empty entry of an
@@ -111,16 +109,16 @@ def is_head_due(
 ) -> bool:
     """Return whether to update the head, which trails by ``segments_behind``.
 
-    If the segments after the head are lost, a reader cannot tell that they existed. But
-    an update after each segment would double the cost. So the head trails while uploads
-    continue, and catches up once they pause. The first matching row says when it is
-    updated:
+    The *head* is an object with the number of a recent segment. If it says 100, and the
+    last segment to be found is 98, a reader knows that two are lost. But an update
+    after each segment would double the cost. So the head trails while uploads continue,
+    and catches up once they pause. The first matching row says when it is updated:
 
-    ==================================  ======================================
-    a segment has just been uploaded    after ``SEGMENTS_PER_HEAD`` segments
-    the last chance, or an idle store   if it is behind at all
-    otherwise                           after ``SEGMENTS_PER_HEAD`` segments
-    ==================================  ======================================
+    =================================  ====================================
+    a segment has just been uploaded   after ``SEGMENTS_PER_HEAD`` segments
+    we are stopping, deposed, or idle  if it is behind at all
+    otherwise                          after ``SEGMENTS_PER_HEAD`` segments
+    =================================  ====================================
     """
     has_paused = is_last_chance or intervals >= IDLE_INTERVALS
     if has_paused and not has_uploaded:
