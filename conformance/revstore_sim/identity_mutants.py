@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from revstore_features.integrity.identity import forced_recovery
 from revstore_features.integrity.identity.copies import CopyCheck
 from revstore_features.integrity.identity.copy_decision import GivenFlags
-from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
+from revstore_features.integrity.identity.rejections import Rejections
 from revstore_member.replica.cluster.leadership import Leadership
 from revstore_sim.mutant_registry import Patch, mutant
 
@@ -53,7 +53,7 @@ def restart_forgets_the_majority() -> Sequence[Patch]:
 @mutant("forcing", seeds=(6,))
 def silent_survivor_is_believed() -> Sequence[Patch]:
     """A member leaves a working majority after a rejection that nobody explains."""
-    return [(RecoveryCheck, "_verify_rejection", lambda self, peer: None)]
+    return [(Rejections, "_verify", lambda self, peer: None)]
 
 
 @mutant("forcing", seeds=(0,))

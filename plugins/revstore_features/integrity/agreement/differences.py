@@ -9,15 +9,13 @@ For example, we are A, and B has our checksum of the keys, while C, D and E shar
 another. B is then on ``OUR_SIDE``, the other three are on the side {C, D, E}, and A and
 B are odd.
 
-Invariants:
+Each aspect is judged by itself. Suppose that all members differ in their passwords, and
+only C differs in its keys. One verdict on all data would find no majority, and so would
+not single out C.
 
-1. A difference stands until that aspect has been compared again, or the peer has been
-   removed. A peer that is down does not clear it.
-2. Each aspect is judged by itself (``blame``). Suppose that all members differ in their
-   passwords, and only C differs in its keys. One verdict on all data would find no
-   majority, and so would not single out C.
-3. Checksums change with every write, so only the sides are kept. Peers are on one side
-   if they had the same checksum when they were last compared together.
+A peer that is down keeps its side until it is compared again, or is removed. Its old
+checksum would be useless, because every write changes the checksums. So this module
+keeps no checksums, only who agreed with whom.
 """
 
 from __future__ import annotations
@@ -121,17 +119,17 @@ class Differences:
         was_odd_alone = self.blames.get(aspect) == only_us
         has_new_match = any(sides.get(peer, OUR_SIDE) != OUR_SIDE for peer in equal)
         if was_odd_alone and has_new_match:
-            # Say that B and C agreed against us, and now we match B while C is down. It
-            # is our data that has changed, so we match C too. Keeping C's old result
-            # would report C as odd.
+            # We are A, and B and C have agreed against us. Now C is down, and we match
+            # B. With C's old result, the next report would be "C differs from A and B",
+            # although C has never differed from B. So move C to our side along with B.
             sides.update(dict.fromkeys(sides, OUR_SIDE))
         sides.update(dict.fromkeys(equal, OUR_SIDE))
         compared = equal | others.keys()
         for peer, value in others.items():
             side = frozenset(other for other in others if others[other] == value)
-            # Say that B and C were on the side {B, C}, and now C is down. B keeps that
-            # side, or the two would no longer count as agreeing with each other. So
-            # replace a side only if it has changed among the peers that were compared.
+            # We are A, and B and C were on the side {B, C}. Now C is down, so B seems to
+            # be on the side {B}. Saving that would break up the majority against us. So
+            # B keeps its old side if only absent peers are missing from the new one.
             old_side = sides.get(peer, OUR_SIDE)
             if side != old_side.intersection(compared):
                 sides[peer] = side

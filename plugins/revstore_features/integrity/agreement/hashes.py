@@ -4,18 +4,16 @@ revstore members exchange checksums of all their data (``digests``), but etcd ha
 So only three *aspects* of its data can be compared: the revision, the compact revision
 and the hash of the keys.
 
-Invariants:
+Hashing reads the whole store, so comparisons are spaced out (``PAUSE_FACTOR``). Writes go
+on meanwhile, so a healthy peer's revision need not equal ours. It can only be bounded:
 
-1. Hashing reads the whole store. So the pause after a comparison is ``PAUSE_FACTOR``
-   times as long as this member spent hashing. Only a new mismatch is checked sooner.
-2. Writes go on during a comparison, so a healthy peer's revision need not equal ours.
-   But before it hashes, the peer applies all that we had applied at the start. After
-   its response, we do a linearizable read, and so apply all that the peer had applied.
-   Its revision must therefore lie between ours at the start and ours at the end. So
-   must its compact revision.
-3. A healthy peer can differ briefly: if a store has no live keys, its hash changes
-   while etcd deletes the compacted rows. So a peer's first mismatch is not recorded. It
-   only causes another comparison.
+1. We are at revision 100 when the comparison starts.
+2. The peer first applies all that we had applied. It then hashes, and reports its
+   revision, which must be at least 100.
+3. We do a linearizable read, and so apply all that the peer had applied. Say that this
+   takes us to revision 110.
+4. A peer with our history has thus reported a revision from 100 to 110. Any other is a
+   mismatch. The compact revision is bounded in the same way.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.reads import Reads
 
 PAUSE_FACTOR = 50
-"""Keeps hashing to about 2% of the time (invariant 1)."""
+"""After hashing for 1 s, pause for 50 s. That keeps hashing to about 2% of the time."""
 CURRENT = 0
 """The revision to request so that each member hashes its current one."""
 
@@ -75,21 +73,21 @@ class HashCheck:
         """The aspects that differed when they were last compared, by peer."""
 
     def start_if_due(self, peers: Collection[int]) -> None:
-        """Start a comparison, unless it would exceed the budget (invariant 1)."""
+        """Start a comparison, unless one is running or the pause after it is not over."""
         replica = self._replica
         store = replica.store
         if self._is_running or replica.installing or replica.clock.now() < self._due_at:
             return
         self._is_running = True
         start = _Start(replica.applied, store.revision, store.compact_revision)
-        # Under load, the members' current revisions differ, so we must name a specific
-        # revision to hash. That has two drawbacks:
-        # - A peer that has compacted past the revision refuses.
-        # - A peer that has compacted exactly there, as in an idle cluster, returns the
-        #   hash that it cached during the compaction. That says nothing about its data
-        #   now.
-        # So ask for ``CURRENT`` if we were refused last time, or are idle: without a
-        # write since the last comparison, or since the compact revision.
+        # Two hashes are comparable only for the same revision, so a busy member names
+        # one: its own, say 100. That fails in two cases:
+        # - The peer has compacted past 100, and refuses.
+        # - The peer has compacted exactly at 100, as an idle cluster may. etcd then
+        #   returns the hash that it cached during the compaction, which says nothing
+        #   about its data now.
+        # So after a refusal, or if nothing has been written since the last comparison or
+        # the compact revision, let each member hash its current revision instead.
         is_idle = store.revision in (self._last_revision, store.compact_revision)
         revision = CURRENT if is_idle or self._was_refused else store.revision
         self._last_revision = store.revision
@@ -107,7 +105,7 @@ class HashCheck:
             self._due_at = replica.clock.now() + PAUSE_FACTOR * hashing_s
             self._reads.read(partial(self._finish, start, result))
 
-        # The peers first apply ``start.applied``, and we read afterwards (invariant 2).
+        # The peers first apply ``start.applied`` (step 2), and then we read (step 3).
         request = HashRequest(revision, start.applied, must_catch_up=True)
         self._corruption.collect_hashes(request, peers, on_compared)
 
@@ -127,18 +125,20 @@ class HashCheck:
     def _match(
         self, start: _Start, result: ComparisonResult, peer: HashReport
     ) -> Matches:
-        """Return the results for the aspects that are comparable (invariant 2)."""
+        """Return whether each aspect is equal, omitting those that are not comparable."""
         store = self._replica.store
         local = result.local_report
-        # ``missing``: the peer has caught up, and still lacks the requested revision.
+        # Step 4. ``missing`` means that the peer has caught up, and still lacks the
+        # requested revision.
         if peer.missing or not start.revision <= peer.revision <= store.revision:
             return {Aspect.REVISION: False}
         matches: dict[str, bool] = {Aspect.REVISION: True}
-        is_specific = result.revision != CURRENT  # That is the requested revision.
-        if is_specific and store.compact_revision >= result.revision:
-            # A compaction has reached the requested revision meanwhile. The peer may
-            # have sent the hash that it cached then, together with its previous compact
-            # revision. So neither can be compared with ours.
+        requested = result.revision
+        is_specific = requested != CURRENT
+        if is_specific and store.compact_revision >= requested:
+            # We asked for revision 100, and a compaction has reached 100 meanwhile. The
+            # peer may have sent the hash that it cached then, which comes with the
+            # compact revision from before. Neither can be compared with ours.
             return matches
         low, high = start.compact_revision, max(store.compact_revision, 0)
         matches[Aspect.COMPACTION] = low <= max(peer.compact_revision, 0) <= high
@@ -152,7 +152,11 @@ class HashCheck:
         return matches
 
     def _confirmed(self, peer: int, matches: Matches) -> Matches:
-        """Return the matches, or nothing if they show a first mismatch (invariant 3)."""
+        """Return the matches, or nothing if they show a peer's first mismatch.
+
+        A healthy peer can differ briefly: if a store has no live keys, its hash changes
+        while etcd deletes the compacted rows. So a mismatch must be seen twice.
+        """
         previous = self._suspects.pop(peer, set())
         different = {name for name, is_equal in matches.items() if not is_equal}
         # A suspect aspect that could not be compared this time stays suspect.
@@ -166,8 +170,8 @@ class HashCheck:
 
 def _values(start: _Start, report: HashReport) -> Values:
     """Return the values by which differing peers are grouped with each other."""
-    # Under load, two peers with the same wrong data respond at different revisions. So
-    # the value for that aspect says only whether the peer is behind us.
+    # Under load, two peers with the same wrong data may report revisions 40 and 42, while
+    # we are at 100. They must count as agreeing, so keep only that both are behind us.
     is_behind = report.missing or report.revision < start.revision
     return {
         Aspect.REVISION: is_behind,

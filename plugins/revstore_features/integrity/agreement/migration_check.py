@@ -5,10 +5,13 @@ compares only logs, so it would not notice if one was migrated from other data. 
 therefore serves only once a majority of the voters is known to have the same data, by
 the checksums that ``DigestCheck`` compares.
 
-Until then, a leader sends no snapshot. The receiver would get the leader's data, and
-the two would match even if that data is wrong. Members are compared at the same log
-index, so one that needs a snapshot to catch up cannot be compared. But every applied
-entry is in the logs of a majority, and those members need no snapshot to reach it.
+Until then, a leader sends no snapshot. Suppose that A was migrated from the wrong data,
+and is elected. If it sent its snapshot to a lagging B, the two would match, and the wrong
+data would have a majority against C.
+
+Members are compared at the same log index, so B cannot be compared while it waits for
+that snapshot. A majority still can: every applied entry is in the logs of a majority, and
+those members need no snapshot to reach it.
 """
 
 from __future__ import annotations

@@ -10,5 +10,5 @@ IDs, and would still do harm (docs/design/identity.md):
     a peer's --force-new-cluster has removed it   forced_recovery     recoveries (core)
 
 ``force_flag`` runs before the member opens its data. ``monitor`` runs the other two
-afterwards, along with ``record_sync``.
+afterwards, and ``forced_recovery`` uses ``rejections`` and ``record_sync``.
 """

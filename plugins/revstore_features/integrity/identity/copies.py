@@ -1,9 +1,9 @@
 """Keeps a process on a copy of a member's data directory away from that member's peers.
 
-A *copy* has the IDs of the *original*, so the peers would accept its connections in
-place of the original's. A starting member therefore listens on its peer port, but
-connects to no peer yet. It first requests the status at its own URLs in the member list,
-to see which process responds there.
+A server that starts on a clone of member B's volume (a *copy*) has B's IDs. The peers
+would accept its connections in place of those of the real B (the *original*). A starting
+member therefore listens on its peer port, but connects to no peer yet. It first requests
+the status at its own URLs in the member list, to see which process responds there.
 
 ``copy_decision`` has the rules; this module gathers the findings and acts.
 """
@@ -89,14 +89,14 @@ class CopyCheck:
         self._was_dialed = True
 
     async def run_once(self) -> None:
-        """Take the next step. Raises: StorageError."""
+        """Ask if that is due, then decide and act. Raises: StorageError."""
         replica = self._replica
         # --force-new-cluster removes all peers, and the rules differ for a member that
         # is alone. So wait until the member list shows the removals.
         if self._is_settled or replica.forks.is_forcing:
             return
         found = self._local_findings()
-        if not found.is_certain and replica.clock.now() >= self._ask_at:
+        if not found.is_surely_original and replica.clock.now() >= self._ask_at:
             responder, is_connected = await self._ask(found.listed_urls)
             if replica.stopped or replica.installing:
                 return
@@ -116,7 +116,7 @@ class CopyCheck:
             self._listed_urls(),
             was_dialed=self._was_dialed,
             is_alone=is_alone,
-            unlisted_urls_mean_copy=replica.settings.force_new_cluster,
+            is_forced=replica.settings.force_new_cluster,
             has_dialed_peers=not replica.may_be_copy,
         )
 
@@ -136,10 +136,10 @@ class CopyCheck:
         is_connected = False
         if any(map(self._is_own, statuses)):
             responder = Responder.ITSELF
-            # A clone of the original's whole machine may resolve the original's host
-            # name to itself, and so get its own response too. Its peers, however, are
-            # already connected to the original. Asking a peer that is down would delay
-            # the start, so ask only if a new --initial-cluster-token suggests a copy.
+            # A clone of B's whole machine may resolve B's host name to itself, and so
+            # get its own response too. The peers can expose it, because they are already
+            # connected to the real B. Asking a peer that is down would delay the start,
+            # so ask only if a new --initial-cluster-token suggests a copy.
             if self._flags.has_new_token(self._recorded):
                 is_connected = await self._is_connected_elsewhere()
         elif any(map(self._is_original, statuses)):
@@ -158,9 +158,9 @@ class CopyCheck:
         return status.identity is not None and status.identity.process == self._process
 
     def _is_original(self, status: PeerStatus) -> bool:
-        # If we are the original, a stale DNS record can lead us to our copy, which must
-        # not stop us. So ignore a process whose own ``CopyCheck`` still keeps it from
-        # connecting to its peers.
+        # Suppose that the real B restarts, and a stale DNS record leads its request to
+        # the copy. B must not conclude that it is the copy itself. So a response does
+        # not count while its sender is still held back by this same check.
         return status.member_id == self._replica.member_id and not status.may_be_copy
 
     def _act(self, verdict: CopyVerdict) -> None:

@@ -1,33 +1,27 @@
 """Decides whether a process runs on a copy of a member's data directory, without I/O.
 
-A *copy* has the IDs and the member list of the *original*, for example after a volume
-was cloned for a test. Two things tell them apart. Peers connect only to the URLs in the
-member list, which lead to the original. And a copy usually has other flags: another
-``--initial-cluster-token`` (the *token*), and other peer URLs.
+Suppose that A, B and C are in production, and someone clones B's volume and starts a
+server on it for a test. This *copy* has B's IDs and B's member list. If it connected to
+A and C, they would take it for B, and it would displace the real B, the *original*.
 
-So a starting member sends a status request to its *listed URLs*, those that the member
-list has for it, and sees which process responds. ``decide_copy`` uses the first row
-that matches:
+So before a starting member connects to a peer, it sends a status request to itself, at
+the URLs that the member list has for it. Those lead to the original: the real B gets its
+own response, and the copy gets B's. If there is no response, the flags have to decide.
+The first row that matches applies:
 
        finding                                                   the process is
     -  --------------------------------------------------------  --------------------
     1  a peer has connected to it                                the original
     2  it is the only member, and is listed with its own URLs    the original
-    3  its request reaches itself, and it is no clone (below)    the original
-    4  another process with its IDs responds, or did so before   a copy
-    5  it has --force-new-cluster, and none of the listed URLs   a copy
-    6  both its token and its URLs have changed                  a copy
+    3  it gets its own response, and is not a cloned machine     the original
+    4  any process with its IDs responds, or row 4 applied at    a copy
+       an earlier request
+    5  it has --force-new-cluster, and none of its peer URLs     a copy
+       is in the member list
+    6  its peer URLs and --initial-cluster-token are both new    a copy
     7  otherwise                                                 presumed the original
 
-A stale DNS record can lead the original to its copy. So for row 4, ``copies`` ignores a
-responder that this same check still keeps from connecting to its peers.
-
-A *clone* of the original's whole machine may resolve the original's host name to
-itself, and so receive its own request. A process that has peers counts as a clone if it
-has a new token and there is a second sign: a peer is already connected to its member
-ID, or it has been found to be a copy before. A clone is treated as a copy by row 4.
-
-``copies`` gathers the findings and acts.
+``copies`` sends the request, and carries out the resulting ``CopyAction``.
 """
 
 from __future__ import annotations
@@ -46,11 +40,10 @@ class RecordedFlags(msgspec.Struct, frozen=True):
     """The flags of the last run as the original, as saved in ``deployment.json``."""
 
     token: str
+    """The value of ``--initial-cluster-token``."""
     peer_urls: frozenset[str]
     is_copy: bool = False
-    """True if row 4 has matched since then: the original responded, or this process
-    turned out to be a clone.
-    """
+    """True if row 4 has found this directory to be a copy since that run."""
 
 
 DEFAULT_FLAGS = RecordedFlags(DEFAULT_TOKEN, frozenset({DEFAULT_PEER_URL}))
@@ -117,20 +110,16 @@ class CopyFindings(NamedTuple):
     """
     is_alone: bool = False
     """The member list has no other member."""
-    unlisted_urls_mean_copy: bool = False
-    """Turns on row 5. The two callers set it differently.
-
-    ``copies`` sets it whenever there is ``--force-new-cluster``. ``force_decision``
-    runs earlier, to decide whether to obey that flag, which may be left over from a
-    past start. So it also requires that the flag or this process's URLs are new.
-    """
+    is_forced: bool = False
+    """This start has ``--force-new-cluster``, and row 5 may rely on that."""
     has_dialed_peers: bool = False
     """This process has begun to connect to its peers."""
 
     @property
-    def is_certain(self) -> bool:
+    def is_surely_original(self) -> bool:
         """True in rows 1 and 2, which need no status request."""
         own_urls = self.flags.peer_urls or DEFAULT_FLAGS.peer_urls
+        # Peers connect only to the URLs in the member list, so never to a copy.
         return self.was_dialed or (self.is_alone and self.listed_urls == own_urls)
 
 
@@ -157,39 +146,38 @@ class CopyVerdict(NamedTuple):
 def decide_copy(found: CopyFindings) -> CopyVerdict:
     """Return the member's next step; see the table above."""
     as_original = found.flags.applied_to(found.recorded)
-    finds_itself = found.responder is Responder.ITSELF and not _is_clone(found)
-    if found.is_certain or finds_itself:
+    finds_itself = found.responder is Responder.ITSELF and not _is_cloned_machine(found)
+    if found.is_surely_original or finds_itself:
         return CopyVerdict(CopyAction.ACCEPT, as_original)
 
     record = found.recorded
     if found.responder is not Responder.NONE:
-        # Row 4. Remember it, because the original may be down at the next start. Rows 5
-        # and 6 are not remembered, so an operator can undo them by correcting the
-        # flags.
+        # Row 4. Save the finding, or the copy could pass for B at a later start, while
+        # the real B is down. Rows 5 and 6 are not saved, so that an operator can undo
+        # them by correcting the flags.
         record = replace(record, is_copy=True)
-    reason = _find_evidence(found, record)
-    if not reason:
-        # Row 7. This can still be a copy whose original is down for the moment. So keep
-        # asking, unless there are no peers that a copy could disturb.
-        action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
-        return CopyVerdict(action, as_original)
-    if found.has_dialed_peers:
-        # It was presumed to be the original (row 7), so the peers accept its
-        # connections in place of the original's. Exiting closes them. Its next start
-        # finds the evidence before it connects, and waits.
-        return CopyVerdict(CopyAction.EXIT, record, reason)
-    if found.is_alone:
-        # A copy without peers is harmless. But while it is listed at the original's URLs,
-        # a member that joins it would connect to the original.
-        return CopyVerdict(CopyAction.TAKE_OWN_URLS, record, reason)
-    return CopyVerdict(CopyAction.WAIT, record, reason)
+    if reason := _find_evidence(found, record):
+        return CopyVerdict(_action_for_copy(found), record, reason)
+
+    # Row 7. This may be the real B, which cannot reach its own URL, so it must run. It
+    # may also be a copy with B's flags, while the real B is down. So it keeps asking,
+    # unless there are no peers that a copy could disturb.
+    action = CopyAction.ACCEPT if found.is_alone else CopyAction.PRESUME
+    return CopyVerdict(action, as_original)
 
 
-def _is_clone(found: CopyFindings) -> bool:
-    """Return whether a process that has reached itself is a cloned machine."""
+def _is_cloned_machine(found: CopyFindings) -> bool:
+    """Return whether a process is a copy although it got its own response.
+
+    Suppose that B's whole machine is cloned, with an ``/etc/hosts`` that maps B's name to
+    the local address. The clone's request to B's URL then reaches the clone itself.
+
+    A new token suggests this case, but the real B may be given one too. So there must be
+    a second sign: A or C is already connected to a B, or row 4 has applied before.
+    """
     if found.is_alone or not found.flags.has_new_token(found.recorded):
         return False
-    return found.recorded.is_copy or found.is_connected_elsewhere
+    return found.is_connected_elsewhere or found.recorded.is_copy
 
 
 def _find_evidence(found: CopyFindings, record: RecordedFlags) -> str:
@@ -198,10 +186,10 @@ def _find_evidence(found: CopyFindings, record: RecordedFlags) -> str:
     place = ", ".join(sorted(found.listed_urls))
     if record.is_copy:
         return f"another process with its ID has been found at {place}"
-    if found.unlisted_urls_mean_copy and flags.has_none_of(found.listed_urls):
-        # This is how an operator makes a cluster of its own out of a copy.
+    # Row 5. This is how an operator turns a copy into a cluster of its own.
+    if found.is_forced and flags.has_none_of(found.listed_urls):
         return f"it was forced at other URLs than {place}"
-    # One change alone proves nothing: an original can move, or get a new token.
+    # Row 6. One change alone proves nothing: the real B can move, or get a new token.
     has_moved = flags.has_none_of(record.peer_urls | found.listed_urls)
     if has_moved and flags.has_new_token(record):
         return (
@@ -209,3 +197,16 @@ def _find_evidence(found: CopyFindings, record: RecordedFlags) -> str:
             f"{place}"
         )
     return ""
+
+
+def _action_for_copy(found: CopyFindings) -> CopyAction:
+    if found.has_dialed_peers:
+        # The copy started while B was down, and connected to A and C under row 7. Now B
+        # is back. Exiting closes those connections, and the next start finds the
+        # evidence before it opens any.
+        return CopyAction.EXIT
+    if found.is_alone:
+        # There are no peers to disturb. But the copy's member list still has B's URLs,
+        # so a member that joined the copy would connect to the real B.
+        return CopyAction.TAKE_OWN_URLS
+    return CopyAction.WAIT

@@ -1,9 +1,12 @@
 """Decides whether ``--force-new-cluster`` takes effect, without I/O.
 
-The flag often stays in a configuration after a recovery. etcd would obey it again at the
-next restart, and split the rebuilt cluster. So the decision depends on whether the flag
-is *new* or *left over* from the last start, and on the peers that respond.
-``decide_force`` uses the first row that matches:
+Suppose that B and C are lost, an operator starts A with the flag, and two new members
+join A. The flag stays in A's configuration. A month later, A restarts. etcd would obey
+the flag again: A would go on alone, the other two would elect a leader, and both sides
+would take writes.
+
+So the decision depends on whether the flag is *new* or *left over* from the last start,
+and on the peers that respond. ``decide_force`` uses the first row that matches:
 
     the flag              the peers                                action
     --------------------  ---------------------------------------  ----------------
@@ -14,10 +17,10 @@ is *new* or *left over* from the last start, and on the peers that respond.
     left over, rebooted   otherwise                                IGNORE
     left over             otherwise                                WAIT, then FORCE
 
-A *copy* is a process that runs on a copy of the data directory of a member, the
-*original*. *Rebooted* means that this machine has restarted since the flag last took
-effect. WAIT repeats the decision with new responses, so peers that return in time lead
-to IGNORE. ``force_flag`` gathers the findings and acts.
+A *copy* runs on a clone of another member's data directory, and uses the flag to separate
+from that member's cluster. *Rebooted* means that this machine has restarted since the
+flag last took effect. WAIT repeats the decision with new responses, so peers that return
+in time lead to IGNORE. ``force_flag`` gathers the findings and acts.
 """
 
 from __future__ import annotations
@@ -111,22 +114,18 @@ def runs_on_copy(
     those of the directory's last run. This process has not opened its peer port yet, so
     any sign of its member ID in ``statuses`` comes from another process.
 
-    A copy always obeys ``--force-new-cluster``. Mistaking the original for a copy would
-    thus split the cluster at an ordinary restart, if the flag is left over. Two signs
-    of a copy can mislead, so they count only just after a change of the configuration:
-
-    1. A peer has a connection to our member ID. This counts if the flag is new.
-    2. The peers list our ID with URLs, and none is ours. This counts if the flag is
-       new, or if our URLs have changed since the last run.
+    A copy always obeys the flag. So if the real A, restarting with a leftover flag, took
+    itself for a copy, it would split its cluster. Two signs of a copy could cause that
+    mistake, and therefore count only just after an operator has changed the flags.
     """
     is_flag_new = age is FlagAge.NEW
-    # Sign 1. The connection normally leads to the original, but it may be the dead
-    # connection to our own crashed process.
+    # The first sign: a peer is connected to a process with A's ID. But if the real A has
+    # just crashed, the peer may not have noticed yet that this connection is dead.
     is_connected = any(status.is_connected_to(member_id) for status in statuses)
     if is_connected and is_flag_new:
         return True
-    # Sign 2. An original can show it too: 'member update' changes only the member list,
-    # so the member's configuration may keep the old URLs for good.
+    # The second sign: the peers list A at URLs that are not ours. But after a 'member
+    # update', the real A may keep its old URLs in its flags for good.
     listed_urls = frozenset(
         url
         for status in statuses
@@ -135,15 +134,16 @@ def runs_on_copy(
         for url in member.peer_urls
     )
     are_urls_new = given.has_none_of(recorded.peer_urls)
-    unlisted_urls_mean_copy = bool(listed_urls) and (is_flag_new or are_urls_new)
-    # ``decide_copy`` tests sign 2, and the reliable signs: the original responds, or
-    # did so at an earlier start, or both the token and the URLs have changed.
+    may_trust_urls = bool(listed_urls) and (is_flag_new or are_urls_new)
+    # ``decide_copy`` tests that sign if ``is_forced``. It always tests the reliable ones:
+    # another process responds as A, or did so at an earlier start, or both the token and
+    # the URLs have changed.
     has_original = any(status.member_id == member_id for status in statuses)
     found = CopyFindings(
         given,
         recorded,
         listed_urls,
         Responder.ORIGINAL if has_original else Responder.NONE,
-        unlisted_urls_mean_copy=unlisted_urls_mean_copy,
+        is_forced=may_trust_urls,
     )
     return decide_copy(found).is_copy

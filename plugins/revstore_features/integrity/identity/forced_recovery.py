@@ -1,39 +1,39 @@
-"""Handles a peer's ``--force-new-cluster``, on a member that it has removed.
+"""Stops a member that a peer has left behind with ``--force-new-cluster``.
 
-A start with that flag is a *recovery*: the peer, now the *survivor*, removes all other
-members and continues alone under the same cluster ID. The removal is only in the
-survivor's log, so this member must find out by asking. It requests its peers' status
-before it serves, and again whenever a peer *rejects* it, that is, refuses its
-connection as that of a removed member.
+That flag makes one member (the *survivor*) remove all others, and go on alone under the
+same cluster ID. This is a *forced recovery*. The removals are only in the survivor's
+log, so Raft never tells the others:
 
-The danger is a *split*, in which both sides take writes. If a peer reports a recovery
-that removed this member, ``decide`` gives one of two answers:
+    10:00  B and C go down, and A has no quorum.
+    10:05  An operator restarts A with the flag. A serves clients alone.
+    10:15  B and C return. By their own logs, they are two of three members, so they
+           elect a leader.
 
-- The removed members had no quorum at the time, so the survivor has replaced their
-  cluster. This member stops, even if they have a quorum again. With
-  ``--auto-membership``, it joins the survivor, unless its log is ahead of the log that
-  the survivor began with.
-- They had a quorum, and have served clients all along. The split exists already, and
-  stopping would cause an outage. This member keeps serving, and logs an error.
+If B and C now served clients, two clusters would take writes: a split brain. So a member
+requests its peers' status before it serves, and again whenever one of them refuses its
+connection as that of a removed member. A's status shows the recovery, and B and C stop.
 
-Rejections normally stop a member too (``Removal``), so during a split they must be
-ignored. This member ignores those of two kinds of peers:
+But suppose that B and C were only cut off from A, and have served clients all along. The
+split brain then exists already, and stopping them would add an outage. So a member that
+learns of its removal uses the first row that matches (``recoveries.decide``):
 
-1. A survivor, and the members that have joined it (``_handle_survivor``).
-2. A peer that may be a survivor, but cannot say so: it does not respond, or has no
-   record of its recovery. A read must first show that our own cluster has not removed
-   us (``_verify_rejection``).
+    finding                                            this member
+    -------------------------------------------------  ------------------------------
+    the removed members had a quorum during the        keeps serving, and logs an
+    recovery                                           error
+    it has --auto-membership, and its log is not       stops, and joins the survivor
+    ahead of the log that the survivor began with      at its next start
+    otherwise                                          exits, and keeps its data
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from enum import Enum, auto
+from collections.abc import Collection, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
 from revstore.common import logs
-from revstore.errors import ApiError, DivergedError
+from revstore.errors import DivergedError
 from revstore.interfaces.recoveries import (
     Findings,
     ForcedRecovery,
@@ -43,6 +43,7 @@ from revstore.interfaces.recoveries import (
     log_end,
 )
 from revstore_features.integrity.identity.record_sync import sync_records
+from revstore_features.integrity.identity.rejections import Rejections
 from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import (
     PeerStatus,
@@ -57,34 +58,7 @@ if TYPE_CHECKING:
 LOG = logs.get(__name__)
 
 ASK_TIMEOUTS = 2
-"""Election timeouts between status requests, for as long as the cluster is split."""
-REMINDER_S = 60.0
-"""Interval at which a split is logged again."""
-
-
-class PeerKind(Enum):
-    """A responding peer's relation to this member. The first that fits applies."""
-
-    SURVIVOR = auto()
-    """It reports a recovery that removed us."""
-    MEMBER = auto()
-    """Its member list includes us."""
-    SUSPECT = auto()
-    """Its member list omits us, although this process has been connected to it."""
-    FORMER_MEMBER = auto()
-    """Its member list omits us, and this process has never been connected to it."""
-
-
-def classify_peer(peer: PeerStatus, member_id: int, *, was_connected: bool) -> PeerKind:
-    """Classify a peer. ``was_connected`` refers to the lifetime of this process."""
-    if peer.find_recovery_without(member_id) is not None:
-        return PeerKind.SURVIVOR
-    if peer.lists(member_id):
-        return PeerKind.MEMBER
-    # If we were connected, we were running when the peer removed us. An ordinary
-    # removal would then reach our log too, so this may be a survivor that has no record
-    # of its recovery. Otherwise, we may simply have been removed while we were down.
-    return PeerKind.SUSPECT if was_connected else PeerKind.FORMER_MEMBER
+"""Election timeouts between status requests during a split brain."""
 
 
 def had_majority(
@@ -94,20 +68,17 @@ def had_majority(
 ) -> bool:
     """Return whether the removed members had a working quorum during a recovery.
 
-    ``majority_s`` is the time for which a member has had a leader, apart from brief
-    elections. If that is an hour for any removed member, and the recovery was 10
-    minutes ago, the quorum lasted through it. Each of the two durations is measured on
-    one machine, so the clocks need not agree.
-
-    A later outage resets ``majority_s``. So the members save a positive answer, by
-    adding the recovery's ID (its ``unix_time``) to ``splits``.
+    At 10:15, A reports that its recovery was 10 minutes ago. If B has had a leader for
+    the last hour (``majority_s``), B and C worked right through it. If B has had one for
+    only 5 seconds, they did not. Each duration is measured on one machine, so the
+    clocks need not agree.
     """
     age_s = survivor.unix_time - recovery.unix_time
     # A negative age proves nothing: the survivor's clock has been set back.
-    return any(
-        recovery.unix_time in member.splits or 0 <= age_s < member.majority_s
-        for member in removed
-    )
+    has_had_leader = any(0 <= age_s < member.majority_s for member in removed)
+    # ``_keep_serving`` saves a positive answer in ``splits``.
+    was_found_before = any(recovery.unix_time in member.splits for member in removed)
+    return has_had_leader or was_found_before
 
 
 class RecoveryCheck:
@@ -120,23 +91,18 @@ class RecoveryCheck:
         *,
         can_rejoin: bool,
     ) -> None:
-        """A member that ``can_rejoin`` joins again by itself after a removal."""
+        """``can_rejoin`` is True with ``--auto-membership``."""
         self._replica = replica
         self._messenger = messenger
         self._can_rejoin = can_rejoin
-        self._removal = replica.membership.removal
+        self._rejections = Rejections(replica)
         self.has_asked = replica.settings.force_new_cluster
-        """True after the first check. Until then, ``monitor`` keeps clients waiting.
+        """True after the first check. Until then, clients have to wait.
 
         A member that itself has the flag skips that check: the operator has chosen its
         data, whatever its former peers say.
         """
-        self._ignored: dict[int, set[int]] = {}
-        """By survivor, the members of its cluster. Their rejections do not count."""
-        self._once_connected: set[int] = set()
-        """The peers that this process has had a connection to."""
         self._ask_at = -inf
-        self._remind_at = -inf
 
     async def run_once(self, own: IdentityStatus) -> None:
         """Request the peers' status, if that is due. ``own`` is this member's status.
@@ -144,7 +110,7 @@ class RecoveryCheck:
         Raises: StorageError.
         """
         replica = self._replica
-        self._once_connected |= own.connected
+        self._rejections.on_connected(own.connected)
         if not self._must_ask():
             return
         statuses = await ask_for_status(self._messenger, replica, peer_urls(replica))
@@ -154,130 +120,75 @@ class RecoveryCheck:
             if not replica.stopped:
                 self._handle_status(status, own, statuses)
         if not (replica.stopped or replica.installing):
-            # Use the same responses to check that our cluster's members all have the
-            # same record of recoveries.
             sync_records(replica, statuses)
-        responded = {status.member_id for status in statuses}
-        # ``hearsay`` has the peers whose rejection our own log has not confirmed.
-        # A silent peer may be a survivor, and so may one that we were connected to (see
-        # ``classify_peer``).
-        for peer in self._removal.hearsay:
-            if peer in self._once_connected or peer not in responded:
-                self._verify_rejection(peer)
+        self._rejections.verify_doubtful({status.member_id for status in statuses})
         self.has_asked = True
 
     def _must_ask(self) -> bool:
-        # Ask at the start, and while a rejection is unconfirmed.
-        if not self.has_asked or self._removal.hearsay:
+        # Ask at the start, and while a peer claims that this member has been removed.
+        if not self.has_asked or self._rejections.unconfirmed:
             return True
-        # During a split, keep asking, to notice when an operator has resolved it.
-        return bool(self._ignored) and self._replica.clock.now() >= self._ask_at
+        # During a split brain, keep asking, to notice when an operator has ended it.
+        is_split = self._rejections.is_ignoring_any
+        return is_split and self._replica.clock.now() >= self._ask_at
 
     def _handle_status(
         self, peer: PeerStatus, own: IdentityStatus, statuses: Sequence[PeerStatus]
     ) -> None:
         replica = self._replica
-        was_connected = peer.member_id in self._once_connected
-        match classify_peer(peer, replica.member_id, was_connected=was_connected):
-            case PeerKind.SURVIVOR:
-                self._handle_survivor(peer, own, statuses)
-            case PeerKind.MEMBER:
-                self._set_ignored(peer.member_id, set())
-                if peer.identity is not None:
-                    # ``majority_s`` begins at 0 in each process. After a rolling
-                    # restart, ``had_majority`` would find that no member had a quorum
-                    # during a recovery. So adopt the peer's value if it is greater.
-                    replica.leadership.inherit_majority(peer.identity.majority_s)
-            case PeerKind.SUSPECT:
-                pass  # Keep the result of ``_verify_rejection``.
-            case PeerKind.FORMER_MEMBER:
-                self._set_ignored(peer.member_id, set())
+        self._rejections.on_status(peer)
+        if peer.identity is None:
+            return
+        recovery = peer.find_recovery_without(replica.member_id)
+        if recovery is not None:
+            removed = [own, *_statuses_of(recovery.removed, statuses)]
+            kept_quorum = had_majority(recovery, peer.identity, removed)
+            self._handle_removal(peer.member_id, recovery, kept_quorum=kept_quorum)
+        elif peer.lists(replica.member_id):
+            # ``majority_s`` begins at 0 in each process. If our members restarted one
+            # by one while A was cut off, they would later seem to have been down during
+            # its recovery. So a restarted member takes over its peers' value.
+            replica.leadership.inherit_majority(peer.identity.majority_s)
 
-    def _handle_survivor(
-        self, survivor: PeerStatus, own: IdentityStatus, statuses: Sequence[PeerStatus]
+    def _handle_removal(
+        self, survivor: int, recovery: ForcedRecovery, *, kept_quorum: bool
     ) -> None:
-        recovery = survivor.find_recovery_without(self._replica.member_id)
-        assert recovery is not None
-        assert survivor.identity is not None
-        # The members that have joined the survivor reject us too, so ignore its whole
-        # member list. But a survivor that is still replaying its log may also list the
-        # members that it removed. Those are in our cluster, so their rejections count.
-        its_members = {member.id for member in survivor.members} - recovery.removed
-        self._set_ignored(survivor.member_id, its_members)
-        removed = [
-            status.identity
-            for status in statuses
-            if status.identity is not None and status.member_id in recovery.removed
-        ]
+        """Apply the table above."""
         found = Findings(
             is_removed=True,
-            kept_quorum=had_majority(recovery, survivor.identity, [own, *removed]),
+            kept_quorum=kept_quorum,
             can_rejoin=self._can_rejoin,
-            # As in an election, the greater log may have entries that the other lacks.
+            # If our log ends at entry 120, and A's ended at 100, then clients may have
+            # been told of 20 writes that A lacks. Joining A would discard them.
             has_extra_writes=log_end(self._replica.wal) > recovery.log_end,
         )
         verdict = decide(found)
         if verdict is Verdict.SERVE_SPLIT:
-            self._keep_serving(survivor.member_id, recovery)
+            self._keep_serving(survivor, recovery)
         else:
-            self._stop(survivor.member_id, verdict, found)
+            self._stop(survivor, verdict, found)
 
-    def _verify_rejection(self, peer: int) -> None:
-        """Ignore a peer's rejection if our own cluster has not removed this member.
+    def _keep_serving(self, survivor: int, recovery: ForcedRecovery) -> None:
+        """Save that this cluster kept its quorum during a recovery, and log the error.
 
-        A linearizable read waits for all committed entries. If it succeeds and no
-        removal has been applied, the peer is in a cluster of its own.
+        If B and C later restart together, neither has had a leader since before A's
+        recovery, so both would stop. They therefore replicate the finding now, by
+        adding the recovery's time to ``splits``.
         """
         replica = self._replica
 
-        def on_read(error: ApiError | None) -> None:
-            if error is None and peer in self._removal.hearsay:
-                self._set_ignored(peer, {peer})
-                self._report_split(peer)
-
-        # Suppose that two of three members were down, so the operator forced the third.
-        # When the two return, they elect a leader, and a read succeeds. Yet they must
-        # stop, or they would create a split. So the read counts only if we have had a
-        # quorum since before the first rejection, which was ``waited_s`` ago.
-        if replica.leadership.majority_s() > self._removal.waited_s():
-            replica.read(on_read)
-            replica.shell.request_pump()  # Sends the queued read.
-
-    def _set_ignored(self, survivor: int, members: set[int]) -> None:
-        """Ignore the rejections from a survivor's cluster; an empty set ends that."""
-        self._ignored.pop(survivor, None)
-        if members:
-            self._ignored[survivor] = members
-        self._removal.disregard(set().union(*self._ignored.values()))
-
-    def _keep_serving(self, survivor: int, recovery: ForcedRecovery) -> None:
-        """Record the split, so that a restart does not forget it, and report it."""
-        replica = self._replica
-
-        # The report says that both sides take writes, but we may just have lost our
-        # quorum. So report only after a request that needs a quorum has succeeded: the
-        # write of the record, or a read if the split is recorded already.
+        # The error says that both clusters take writes, but ours may just have lost its
+        # quorum. So log it only after the write, or else a read, has succeeded.
         def on_confirmed(is_confirmed: bool) -> None:
             if is_confirmed:
-                self._report_split(survivor)
+                self._rejections.report_split(survivor)
 
         if recovery.unix_time in replica.store.recoveries.splits:
             replica.read(lambda error: on_confirmed(error is None))
         else:
             addition = Recoveries(splits=frozenset({recovery.unix_time}))
             replica.recovery_record.propose(addition, on_confirmed)
-        replica.shell.request_pump()
-
-    def _report_split(self, survivor: int) -> None:
-        now = self._replica.clock.now()
-        if now >= self._remind_at:
-            self._remind_at = now + REMINDER_S
-            LOG.error(
-                "a member was forced into a cluster of its own while this one had a "
-                "majority, so both take writes. To keep this cluster, stop that member, "
-                "and replace it with an empty one; to keep the other, stop all of these",
-                member=f"{survivor:x}",
-            )
+        replica.shell.request_pump()  # Sends the queued request.
 
     def _stop(self, survivor: int, verdict: Verdict, found: Findings) -> None:
         """Leave like a removed member, or exit with advice for the operator."""
@@ -286,7 +197,7 @@ class RecoveryCheck:
         if verdict is Verdict.REJOIN:
             LOG.warn(f"{text}, which has nothing that it lacks, and starts over")
             # The member stops. With --auto-membership, its next start joins as a new one.
-            self._removal.complete()
+            replica.membership.removal.complete()
             return
         if found.has_extra_writes:
             text += (
@@ -299,3 +210,13 @@ class RecoveryCheck:
             "this member's data instead, stop that cluster and force this member"
         )
         replica.fail(DivergedError(f"{text}. {advice}"))
+
+
+def _statuses_of(
+    members: Collection[int], statuses: Sequence[PeerStatus]
+) -> list[IdentityStatus]:
+    return [
+        status.identity
+        for status in statuses
+        if status.identity is not None and status.member_id in members
+    ]

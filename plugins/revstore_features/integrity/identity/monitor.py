@@ -56,10 +56,9 @@ class IdentityMonitor(Component):
     def may_serve(self) -> bool:
         """Return whether a member that has caught up may accept clients."""
         replica = self._replica
-        # ``hearsay`` has the peers that refuse this member's connections as those of a
-        # removed member, although it has applied no removal. If they are right, the
-        # member will stop. If they have left a cluster that still has its quorum,
-        # ``RecoveryCheck`` takes them out of ``hearsay``. Until then, clients wait.
+        # ``hearsay`` has the peers that say that this member has been removed, although
+        # its own log does not. Clients wait until the member has either stopped, or
+        # found that it may ignore those peers (``rejections``).
         is_rejected = bool(replica.membership.removal.hearsay)
         return self._recovery.has_asked and not replica.may_be_copy and not is_rejected
 

@@ -2,18 +2,20 @@
 
 A *forced recovery* is a start with ``--force-new-cluster``: one member, the *survivor*,
 removes all others. Each member keeps a record of these, ``Recoveries``, and decides by
-it whether it may serve. So members with different records could decide differently.
-Additions are replicated through the log, but the records can still differ:
+it whether it may serve. Suppose that A was forced, while B and C kept their quorum and
+went on. Their records say so. If C's did not, C could stop after a restart, at the sight
+of A, where B would keep serving.
+
+Additions are replicated through the log, but an upgrade can leave the records unequal:
 
 - Older releases have no such record, and skip the log entries that add to it. A member
   that has skipped an entry still lacks the addition after its upgrade.
 - Some older releases kept the recoveries in local files. A starting member moves them
   into its own record (``old_notes``), without a log entry.
 
-So a member merges its peers' records with its own, and proposes the result if any
-member lacks a part of it. It does so whenever ``forced_recovery`` has requested the
-peers' status: at the start, after a peer has rejected it as removed, and while both the
-survivor and the removed members are serving.
+So whenever ``forced_recovery`` has requested the peers' status, as it does at the start,
+a member merges their records with its own. It proposes the result if any member lacks a
+part of it.
 """
 
 from __future__ import annotations

@@ -168,16 +168,17 @@ class MembershipAgent(Component):
         ]
 
     async def _update_may_promote(self, own: Report) -> None:
-        """Hold promotions back while a lost disk would make this member start over.
+        """Keep learners from being promoted while that could lead to two clusters.
 
-        Suppose that A is alone in its roster and has ``--restore-if-empty``, and that B
-        and C join it. If A now loses its disk, its flags name no peer to ask. It
-        restores its archive as a new cluster, while B and C, if they are voters, go on
-        as another.
+        1. A starts with ``--restore-if-empty``, and is alone in its roster.
+        2. B and C join it, and become voters.
+        3. A loses its disk. Its flags name no peer to ask, so it restores its archive
+           (the continuous backup) as a new cluster.
+        4. B and C have a quorum, and go on as the old cluster.
 
-        That restore is refused if the archive shows that A has peers. Until the archive
-        shows that, ``would_restore_alone`` returns True, and B and C stay learners. For
-        a member whose flags cannot lead to that restore, the argument is None.
+        The restore in step 3 is refused once the archive shows that A has peers. So step
+        2 must wait for that: until then, ``would_restore_alone`` returns True, and B and
+        C stay learners. It is None unless this member has the flags of step 1.
         """
         if self._would_restore_alone is not None:
             is_growing = own.is_leader and any(seat.is_learner for seat in own.seats)
@@ -187,20 +188,23 @@ class MembershipAgent(Component):
     async def _ping_founder(self, own: Report) -> None:
         """Query the disconnected members that could create a second cluster.
 
-        A founder may come back empty, with an old roster that omits this member. It
-        would never ask us, and would create a cluster if all that it asks are empty.
-        But it also asks the sender of any query, and so learns that our cluster exists.
+        Suppose that a cluster has grown from A, B and C to five members, and we are D:
+
+        1. A, B and C lose their disks, and restart with the old roster of three.
+        2. A, the founder, asks B and C. Both are empty, so A would create a new cluster.
+        3. But A also asks the sender of any query that it receives. If we query it in
+           time, it learns that our cluster exists.
         """
         founder_urls = own.roster[decision.founder(own.roster)]
         is_founder = founder_urls == own.urls
         if is_founder or self._is_connected(own.find(founder_urls)):
-            # Our roster's founder is in the cluster. But any other member may have a
-            # roster in which it is the founder.
+            # Our roster's founder is in the cluster. But a member that is away may
+            # return with another roster, in which it is the founder.
             away = [seat for seat in own.seats if not self._is_connected(seat)]
             urls = tuple(url for seat in away for url in seat.urls)
         else:
-            # An empty founder waits only briefly before it creates a cluster. So query
-            # only the founder, or another peer's timeout could delay our next query.
+            # Step 2 takes only a few election timeouts. So query only the founder, or
+            # waiting for a peer that is down could make our next query too late.
             urls = founder_urls
         if urls:
             await self._poller.ask(urls)

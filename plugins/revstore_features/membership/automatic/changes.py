@@ -65,17 +65,14 @@ class ChangeHandler:
     def handle(self, own: Report, proposal: Proposal, *, may_promote: bool) -> str:
         """Begin a change, or return the reason against it. ``own`` is our report.
 
-        Suppose that this leader started alone with ``--restore-if-empty``, and that its
-        archive does not show yet that others have joined. If it lost its disk, it would
-        restore the archive as a new cluster. The others, if they were voters, could go
-        on as a second cluster. ``may_promote`` is False until that danger has passed.
+        ``may_promote`` is False while ``agent`` holds promotions back.
         """
         change = proposal.change
         if not own.is_leader:
             return errors.NOT_LEADER.message
-        # Two requesters may each have found a removal safe for the same member list.
-        # Together, the two could leave no healthy majority, so the second must look
-        # again.
+        # Say that D is down, and B and C each ask to leave A, B, C and D. Either removal
+        # keeps a quorum, but both together would leave only A and D. So once the first
+        # is made, the second requester must check again, with the new member list.
         if proposal.seats != own.seats:
             return "the member list has changed"
         # Check every kind of change, not only additions: any of them can carry URLs.

@@ -1,34 +1,27 @@
 """The rules of ``--auto-membership``, as pure functions of the peers' reports.
 
-They say when to create a cluster, join one, vote, serve and leave. The terms:
+A supervisor restarts a process with the same flags, even after it has lost its disk.
+Suppose that A and B lose theirs while C is unreachable. With etcd's static bootstrap, A
+and B would form a new cluster and serve an empty store, although C has the data.
+
+So a process without data first *surveys* its peers: it sends one query to each known
+peer URL, and gets a ``Report`` from each process that runs. Three more terms:
 
 roster   a process's ``--initial-cluster``: the members that it is configured to want
 founder  the roster's first name in alphabetical order
 seat     an entry in the cluster's actual member list
-survey   one query to each known peer URL; the response is a ``Report``
-own      as an argument, this process's own ``Report``
-empty    said of a process whose directory has no data, and no sign that it ever had any
-healthy  said of a member that has a leader and working storage, and that rule 5 does
-         not keep from voting; a learner can be healthy too
-nonce    a random number that a process reports until it runs as a member; it shows that
-         two surveys have reached the same process, with no restart in between
 
-A supervisor restarts a process with the same flags, even after it has lost its disk.
-With etcd's static bootstrap, an empty majority would then form a second cluster. Hence
-these rules (docs/design/auto-membership.md):
+The rules follow. The functions that enforce them have the reasons, and ``own`` is always
+this process's own report.
 
-1. Only the founder creates a cluster, so that two empty members cannot each create one.
-2. It does so only if every peer reports that it is empty. A silent one may have data.
-3. The peers include everyone that a peer names, and every sender of a query, because the
-   founder's own roster may be out of date.
-4. The same processes must report being empty in consecutive surveys (``is_confirmed``).
+1. Only the founder creates a cluster.
+2. It does so only if every peer reports that it is empty: its directory has no data,
+   and no sign that it ever had any. A silent peer may have data, like C above.
+3. The peers include everyone that a peer names, and every sender of a query.
+4. The same processes must report being empty in consecutive surveys.
 5. A process without a log takes the seat that has its URL, or else a new one as a
-   learner. It may have lost a log, and with it votes and acknowledgements that others
-   still rely on. So it acknowledges nothing until the others have committed an entry
-   with its new log's ID, and votes only once it has applied that (``damage.rebuild``).
+   learner. It votes only once it has caught up.
 6. A learner is promoted only once it has caught up, and that progress is on its disk.
-   Otherwise, a crash could undo the progress. The member would then count towards the
-   quorum's size, while rule 5 keeps it from voting.
 7. A new member serves once the voters are a majority of its roster.
 8. A member is removed only on request, and only if the requester's roster omits it. A
    mere restart never shrinks the cluster.
@@ -113,7 +106,11 @@ def founder(roster: Roster) -> str:
 
 
 def named_urls(report: Report) -> set[str]:
-    """Return the URLs that a report adds to the next survey (rule 3)."""
+    """Return the URLs that a report adds to the next survey (rule 3).
+
+    Suppose that a cluster has grown from A and B to A, B and C, and then A and B lose
+    their disks. If A still has the old roster, it can learn from B's that it must ask C.
+    """
     return roster_urls(report.roster).union(*(seat.urls for seat in report.seats))
 
 
@@ -178,7 +175,11 @@ def decide_start(
 
 
 def is_founder(own: Report, survey: Survey) -> bool:
-    """Return whether this process is the founder in every known roster (rule 1)."""
+    """Return whether this process is the founder in every known roster (rule 1).
+
+    If A's roster is A, B, C, and B's is B, C, then each is the founder of its own. Going
+    by that alone, both could create a cluster.
+    """
     rosters = [report.roster for report in (own, *_reports(survey))]
     founders_urls = [set(roster.get(founder(roster), ())) for roster in rosters]
     return all(urls == set(own.urls) for urls in founders_urls)
@@ -194,12 +195,16 @@ def silent_urls(own: Report, survey: Survey) -> list[str]:
 def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
     """Return whether there was a moment at which all peers were empty (rule 4).
 
-    The caller checks that the newest survey finds them all empty, but that is not
-    enough. B may respond as empty and then join C, and C may lose its disk before it
-    responds. Both have reported no data, yet B has it.
+    One survey that finds them all empty is not enough, because the responses are from
+    different moments:
 
-    A process that gets data never reports its nonce again. So if consecutive surveys
-    find the same nonces, these processes were all empty in between.
+    1. B responds that it is empty.
+    2. B joins C, and receives C's data.
+    3. C loses its disk, restarts, and responds that it is empty. Yet B has the data.
+
+    Each process reports a random number (``nonce``) until it restarts or becomes a
+    member. So if consecutive surveys find the same numbers, these processes were all
+    empty in between.
     """
     processes = [
         {report.nonce for report in (own, *_reports(survey))}
@@ -209,9 +214,12 @@ def is_confirmed(own: Report, surveys: Sequence[Survey]) -> bool:
 
 
 def take_seat(seat: Seat, leader: Report) -> JoinInfo:
-    """Return the IDs to start with.
+    """Return the IDs to start with (rule 5).
 
-    ``RejoinInfo`` makes the member assume that it has lost an earlier log (rule 5).
+    Suppose that A and B have committed entry 100 without C, and B loses its disk. If the
+    empty B voted at once, it could elect C, and entry 100 would be lost. A process cannot
+    tell whether it once had a log, so ``RejoinInfo`` always makes it assume so. It then
+    votes only once it has caught up (``damage.rebuild``).
     """
     return RejoinInfo(seat.id, leader.cluster_id)
 
@@ -279,7 +287,13 @@ def decide_duty(
 
 
 def decide_promotion(own: Report, survey: Survey) -> Wait | Propose:
-    """Return a learner's next step (rule 6). The leader checks its progress too."""
+    """Return a learner's next step (rule 6). The leader checks its progress too.
+
+    Suppose that A is the only voter, and promotes B while B has caught up only in memory.
+    After a power failure, B may not vote until it has caught up again (rule 5). That
+    takes a leader, and A cannot be elected without B. So ``is_healthy`` is True only
+    once B's progress is on disk.
+    """
     leader = find_leader(survey)
     if leader is None or not own.is_healthy:
         return Wait("this learner is catching up")
@@ -305,7 +319,11 @@ def surplus(report: Report, roster: Roster) -> list[Seat]:
 
 
 def keeps_quorum(seats: Collection[Seat], healthy: Collection[int]) -> bool:
-    """Return whether most voters among ``seats`` are healthy (rule 9)."""
+    """Return whether most voters among ``seats`` are healthy (rule 9).
+
+    If C is down, removing B from A, B and C would leave A without a quorum. A member is
+    healthy if it has a leader and working storage, and has caught up (rule 5).
+    """
     voters = {seat.id for seat in seats if not seat.is_learner}
     return len(voters.intersection(healthy)) > len(voters) // 2
 

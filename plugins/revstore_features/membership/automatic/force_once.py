@@ -13,9 +13,9 @@ whether it forces or not. The first row that matches applies:
     otherwise                                           obeyed, unless the peers
                                                         have a leader
 
-The third row is for a member that loses its disk, and ``forced`` with it, while the
-flag is still in its configuration. A number that was used long ago then looks unused.
-So the flag is obeyed only on data that a member has already run on.
+The third row is for this case: A was forced with the number 1, and still has the flag a
+year later, when it loses its disk. ``forced`` is lost too, so the number 1 looks unused.
+The flag is therefore obeyed only on data that a member has already run on.
 """
 
 from __future__ import annotations

@@ -56,8 +56,8 @@ COPY_TABLE = [
     (BOTH_NEW, {"recorded": RecordedFlags("etcd-cluster", HERE)}, "WAIT"),
     (ABSENT, {"recorded": KNOWN_COPY}, "WAIT"),
     (ABSENT, {"is_alone": True}, "ACCEPT"),
-    (ABSENT, {"is_alone": True, "unlisted_urls_mean_copy": True}, "ACCEPT"),
-    (NEW_URLS, {"is_alone": True, "unlisted_urls_mean_copy": True}, "TAKE_OWN_URLS"),
+    (ABSENT, {"is_alone": True, "is_forced": True}, "ACCEPT"),
+    (NEW_URLS, {"is_alone": True, "is_forced": True}, "TAKE_OWN_URLS"),
     (BOTH_NEW, {"is_alone": True}, "TAKE_OWN_URLS"),
 ]
 

@@ -4,6 +4,7 @@ A table is a list of rows here too, and the first row that matches applies.
 """
 
 from itertools import product
+from unittest.mock import Mock
 
 from msgspec.structs import replace
 
@@ -22,7 +23,7 @@ from revstore_features.integrity.identity.force_decision import (
     PeerState,
     decide_force,
 )
-from revstore_features.integrity.identity.forced_recovery import classify_peer
+from revstore_features.integrity.identity.rejections import Rejections
 from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.peers.peer_status import KnownMember, PeerStatus
 from revstore_member.replica.startup.force_record import FlagAge
@@ -80,7 +81,7 @@ def test_copies():
             (found.is_alone and urls == listed, False),
             (responder is Responder.ITSELF and not is_clone, False),
             (responder is not Responder.NONE or was_copy, True),
-            (found.unlisted_urls_mean_copy and urls != listed, True),
+            (found.is_forced and urls != listed, True),
             (token == "new" and urls not in (HERE, listed), True),
             (True, False),
         )
@@ -88,21 +89,39 @@ def test_copies():
         assert runs != is_copy, found
 
 
-def test_kinds_of_peer():
-    """``classify_peer``, for member 1."""
-    for has_removed, lists_us, was_connected in switches(3):
+def test_rejections():
+    """``Rejections``, for member 1, which peer 2 rejects."""
+    for responds, has_removed, lists_us, was_connected, works in switches(5):
         recoveries = (ForcedRecovery(1.0, frozenset({1 if has_removed else 3})),)
         identity = IdentityStatus(
             9, False, frozenset(), 2.0, recoveries, 0.0, frozenset()
         )
-        members = (KnownMember(1 if lists_us else 2, (), True),)
+        ids = (1, 2) if lists_us else (2,)
+        members = tuple(KnownMember(each, (), True) for each in ids)
         peer = replace(PeerStatus(2, 7, members, (), frozenset()), identity=identity)
-        assert classify_peer(peer, 1, was_connected=was_connected).name == first_match(
-            (has_removed, "SURVIVOR"),
-            (lists_us, "MEMBER"),
-            (was_connected, "SUSPECT"),
-            (True, "FORMER_MEMBER"),
+        replica = Mock(member_id=1, read=lambda done: done(None))
+        replica.clock.now.return_value = 0.0
+        replica.leadership.majority_s.return_value = 60.0 if works else 0.5
+        removal = replica.membership.removal
+        removal.hearsay = {2}
+        removal.waited_s.return_value = 1.0
+        rejections = Rejections(replica)
+        rejections.on_connected({2} if was_connected else ())
+        if responds:
+            rejections.on_status(peer)
+        rejections.verify_doubtful({2} if responds else ())
+        is_ignored = first_match(
+            (responds and has_removed, True),
+            (not responds or was_connected, works),
+            (True, False),
         )
+        assert rejections.is_ignoring_any == is_ignored
+        if is_ignored:
+            removal.disregard.assert_called_with({2})
+        # Only a peer that may be in a cluster of its own stays ignored at its next status.
+        rejections.on_status(peer)
+        stays = has_removed or (is_ignored and was_connected and not lists_us)
+        assert rejections.is_ignoring_any == stays
 
 
 def test_markers():
