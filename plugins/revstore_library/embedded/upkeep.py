@@ -9,10 +9,12 @@ from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announc
 from revstore_library.embedded.deadlines import Deadlines
 from revstore_library.embedded.disk_guard import DiskGuard
 from revstore_library.embedded.history_warning import HistoryWarning
-from revstore_library.embedded.retention import Retention
 from revstore_library.embedded.stale_alarms import clear_stale_alarms
 from revstore_member.replica.startup.member import OpenMember
 from revstore_member.state.requests import Tag
+
+WIND_DOWN_S = 1.0
+"""How long a closing store goes on deleting history. A short program would never do it."""
 
 
 class Upkeep:
@@ -23,7 +25,8 @@ class Upkeep:
         replica = member.replica
         self._replica = replica
         self._deadlines = Deadlines(replica, was_closed)
-        self._retention = Retention(replica, member.directory.path, was_closed)
+        self._was_closed = was_closed
+        self._closes_at: float | None = None
         self._disk_guard = DiskGuard(replica)
         self._history_warning = HistoryWarning(replica)
 
@@ -31,7 +34,10 @@ class Upkeep:
         """Call back once callers may use the store. The log must have been replayed."""
 
         def on_caught_up() -> None:
-            self._retention.start()
+            if (
+                self._was_closed
+            ):  # Otherwise, other processes must resume their watches.
+                self._replica.retention.catch_up()
             self._history_warning.check()
             on_ready()
 
@@ -58,7 +64,6 @@ class Upkeep:
 
     def tick(self) -> None:
         self._deadlines.tick()
-        self._retention.save()
 
     def on_worker_done(self) -> None:
         """A flush or a defragmentation may have changed the store's size."""
@@ -66,4 +71,13 @@ class Upkeep:
 
     def wind_down(self) -> bool:
         """Return whether the store may close; call it until it does."""
-        return self._retention.wind_down()
+        replica = self._replica
+        if not replica.retention.is_enabled:
+            return True
+        if self._closes_at is None:
+            self._closes_at = replica.clock.now() + WIND_DOWN_S
+            replica.retention.catch_up()
+        if replica.busy():
+            return False
+        is_late = replica.clock.now() >= self._closes_at
+        return is_late or not replica.store.compaction_pending()

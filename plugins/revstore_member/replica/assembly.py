@@ -54,6 +54,7 @@ from revstore_member.replica.space.alarm import SpaceAlarm
 from revstore_member.replica.space.defragmentation import Defragmentation
 from revstore_member.replica.space.quota import Space
 from revstore_member.replica.space.reserve import Reserve
+from revstore_member.replica.space.retention import Retention
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
@@ -142,6 +143,7 @@ class Assembly(ABC):
         self._build_request_queues(request_id_seed)
         self._build_storage(parts.inbox)
         self._build_space(parts.volumes)
+        self._build_history_limits()
         self._build_leader_services()
         self._build_applier()
         self._build_checks()
@@ -311,9 +313,16 @@ class Assembly(ABC):
             wall_now=self.wall_now,
             make_chore=self.make_chore,
             store=self.store,
+            flusher=self.flusher,
+        )
+
+    def _build_history_limits(self) -> None:
+        self.retention = Retention(
+            settings=self.settings,
+            shell=self.shell,
+            store=self.store,
             view=self.view,
             proposer=self.proposer,
-            flusher=self.flusher,
         )
 
     def _build_leader_services(self) -> None:

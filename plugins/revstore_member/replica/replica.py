@@ -583,7 +583,7 @@ class Replica(Assembly):
         self.space.tick(now)
         self._start_due_work()
         self.leases.tick()
-        self.compaction.tick(now)
+        self.retention.tick(now)
         progress_at = self.hub.next_deadline()
         if progress_at is not None and progress_at <= now:
             self.hub.tick()

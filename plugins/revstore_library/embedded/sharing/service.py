@@ -20,13 +20,13 @@ from revstore.interfaces.transport import (
 )
 from revstore.proto import rpc_pb2
 from revstore_library.client.shared_files import SharedFiles
-from revstore_library.embedded.retention import RESUME_S
 from revstore_library.embedded.sharing.client_files import kept_leases
 from revstore_library.embedded.sharing.methods import FACTS_PATH, REVISIONS, SYNC
 from revstore_library.embedded.sharing.stamps import StampWriter
 from revstore_library.store.methods import COMPACT
 from revstore_member.api.service import build_table
 from revstore_member.replica.replica import Replica
+from revstore_member.replica.space.retention import RESUME_S
 from revstore_member.server.features import Features
 from revstore_member.server.hookspecs import Opening, Setup
 

@@ -25,8 +25,8 @@ module in parentheses owns the file::
         origin.json          the external log that this directory caches (origin)
         fixtures/            self-signed certificates (revstore_member.server.tls_settings)
 
-        retention            an embedded store's clock for auto-compaction, with a
-                             checksum line (revstore_library.embedded.retention)
+        retention            the clock of auto-compaction, with a checksum line
+                             (retention_file)
         shared/              the locks and the socket of a shared store
                              (revstore_library.client.shared_files)
 

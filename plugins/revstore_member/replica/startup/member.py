@@ -16,6 +16,7 @@ from revstore_member.replica.mode import EMBEDDED, MANUAL, Mode
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.space.retention_file import RetentionFile
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.bootstrap import (
@@ -99,6 +100,9 @@ def open_member(
         if directory.is_new or is_forced:
             lift_restrictions(files)
         directory.complete()
+        ids = replica.cluster_id, replica.member_id, replica.log_id
+        samples = RetentionFile(directory.path, ids, replica.store)
+        replica.retention.resume(samples, samples.load(replica.wal))
     except BaseException:
         close_quietly(partial(close_member, member))
         raise
@@ -130,3 +134,4 @@ def close_member(member: OpenMember) -> None:
         closing.callback(replica.listeners.close)
         if not failed:
             replica.flusher.flush_at_close()
+            replica.retention.close()

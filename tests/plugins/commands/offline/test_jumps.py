@@ -206,7 +206,7 @@ def test_retention_counts_only_existing_revisions(backup, tmp_path):
     with restored_cluster(tmp_path, backup, **retention) as cluster:
         leader = cluster.elect("a")
         leader.write(b"new")
-        leader.replica.compaction.catch_up()
+        leader.replica.retention.catch_up()
         cluster.settle()
         assert leader.replica.store.compact_revision == 2
 

@@ -9,8 +9,9 @@ import pytest
 import revstore
 from revstore.errors import CompactedError
 from revstore.recipes import Queue
-from revstore_library.embedded import history_warning, retention
+from revstore_library.embedded import history_warning, upkeep
 from revstore_library.store import ttl_leases
+from revstore_member.replica.space import downtime, retention_file
 
 HOUR = 3600.0
 
@@ -19,8 +20,11 @@ HOUR = 3600.0
 def clock(monkeypatch):
     clock = SimpleNamespace(now=time.time())
     monkeypatch.setattr(ttl_leases, "unix_time", lambda: clock.now)
+    monkeypatch.setattr(
+        downtime, "read_clocks", lambda: downtime.Clocks(clock.now, clock.now, "boot")
+    )
     # A loaded machine must not cut a compaction short.
-    monkeypatch.setattr(retention, "WIND_DOWN_S", 600)
+    monkeypatch.setattr(upkeep, "WIND_DOWN_S", 600)
     return clock
 
 
@@ -75,7 +79,7 @@ def test_doubtful_samples_compact_nothing(tmp_path, clock):
     for name in ("ours", "other"):
         with revstore.open(tmp_path / name, auto_compaction_retention=HOUR) as store:
             store.put("key", "")
-    file = tmp_path / "ours" / retention.FILE_NAME
+    file = tmp_path / "ours" / retention_file.FILE_NAME
     saved, foreign = file.read_bytes(), (tmp_path / "other" / file.name).read_bytes()
     clock.now += 2 * HOUR
     for data in (b"", saved[:-4], saved.replace(b",2]", b",1]"), foreign, saved):
