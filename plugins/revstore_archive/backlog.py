@@ -1,16 +1,12 @@
-"""The backlog: the recent committed entries that every member holds in memory.
-
-Entries arrive, and are dropped, in the *batches* in which the member has applied them.
-The store's revision is known only at the end of a batch.
+"""Holds a member's recent committed entries in memory, for upload to the archive.
 
 The leader uploads the entries from here, in objects called *segments*, and then drops
 them. Followers hold them too, so that a new leader can continue where the old one
-stopped. But the last segment may be from a process that runs on a copy of the store's
-disk, and has taken other writes. Appending to it would mix two histories, so the new
-leader first compares that segment with its own entries (``Backlog.continues``).
+stopped. If the bucket is down for so long that the backlog overflows, the oldest
+entries are dropped, and the archive gets a gap. Writes are never held up.
 
-If the bucket is down for so long that the backlog overflows, the oldest entries are
-dropped, and the archive gets a gap. Writes are never held up.
+Entries arrive, and are dropped, in the batches in which the member has applied them.
+The store's revision is known only at the end of a batch.
 
 A *request* is an entry with a client's data, unlike those of elections and membership
 changes. Only requests make an upload due.
@@ -61,10 +57,9 @@ class Changes(NamedTuple):
     entries: list[Entry]
     times_us: list[int]
     late: list[int]
-    """The offsets in ``entries`` of the *late* entries.
+    """The offsets of the entries that another leader or an earlier process committed.
 
-    Another leader or an earlier process committed those, so their time is only an upper
-    bound.
+    Their time is when this process learned of them, so it is only an upper bound.
     """
     end: LogPosition
 
@@ -84,23 +79,17 @@ class Backlog:
         """The index before the first entry."""
         self.end = start
         self.shared_revision = start.revision
-        """The highest revision that this store may have uploaded; only for messages.
+        """The highest revision that any member of this store may have uploaded.
 
-        If a diverged copy has written to the archive, the revisions above this one are
-        reported as writes that this store lacks.
-
-        ``SegmentUploader`` sets it to the end of the last uploaded segment.
-        ``Archiver`` also advances it over late entries (see ``Changes.late``), because
-        the process that committed them may have uploaded them. On a follower, every
-        entry is late.
+        It is only for messages. If it is 80, and the archive has other writes up to
+        100, they say that this store lacks "at least revisions 81 to 100".
         """
         self.keep_after: int | None = None
         """If set, the entries after this index are kept even once uploaded.
 
-        ``Takeover`` sets it when the member's earlier uploads seem to be gone. The
-        archive's volume may just be unmounted, and new uploads then go to the empty
-        mount point. Once it is mounted again, the kept entries continue the real
-        archive without a gap, and ``SegmentUploader`` clears this.
+        Say that the archive's volume is unmounted after entry 100, so that 101 to 120
+        are uploaded to the bare mount point. This is then 100. Once the volume is back,
+        those entries are uploaded again, and the real archive has no gap.
         """
         self.size_bytes = 0
         self.waiting_since_us: int | None = None
@@ -232,9 +221,10 @@ class Backlog:
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
         """Return whether our entries can be uploaded right after a segment.
 
-        That needs two things: the backlog has all entries after the segment, and where
-        the two overlap, they are equal. An equal index and term does not prove that,
-        because a diverged copy of the store uses the same numbers for other requests.
+        The backlog must have all entries after the segment, and where the two overlap,
+        they must be equal. In Raft, an equal index and term would prove that. But if a
+        copy of our disk runs elsewhere, both stores can commit an entry 101 in term 5,
+        each with another put. So the entries' data is compared too.
 
         If the segment cannot be read, pass an empty ``body`` to check only the header.
         """
@@ -290,7 +280,7 @@ def batches_from_log(
     """Cut entries from the log into batches that are small enough to drop one by one.
 
     ``end`` is the position after the last entry. The log has no times, so all entries
-    get the present one, and count as late: they were committed before that time.
+    get the present one, as an upper bound (``Changes.late``).
     """
     time_us = now_us()
     start = size = 0

@@ -118,11 +118,11 @@ def _cells(moment: Moment) -> tuple[int, str]:
 def _gaps(ranges: list[Range]) -> Iterator[str]:
     """Yield a line for each period between two ranges of one store."""
     for before, after in pairwise(ranges):
-        # A gap usually lies within a timeline. But a leader that is elected during a
-        # long outage of the bucket may not recognize the timeline. It starts another in
-        # the same family (the timelines that form one history). A restored store also
-        # starts one in its family, and that is no gap. The log index tells the cases
-        # apart: it goes on under a new leader, and starts again after a restore.
+        # A gap usually lies within a timeline. But after a long outage of the bucket, a
+        # new leader may not recognize the timeline, and starts another with the same
+        # ``family`` ID. A restored store does the same, and that is no gap. The log
+        # index tells the two apart: it goes on under a new leader, but a restore resets
+        # it.
         is_same_family = before.family and before.family == after.family
         has_log_gone_on = after.first.position.index > before.last.position.index
         is_same_store = is_same_family and has_log_gone_on
@@ -176,8 +176,8 @@ def verify(
 
 def _needs_base(span: Span, spans: list[Span]) -> bool:
     """Return whether it is an error that a span has no base backup of its own."""
-    # A stand-in base means that a restore can rebuild the state that the store began
-    # with, and so needs no backup.
+    # The store began empty, or with a state that this archive has. A restore can
+    # rebuild that state, and so needs no backup.
     if any(base.is_stand_in for base in span.bases):
         return False
     # If another span follows, this one was abandoned before its base was complete, and

@@ -1,22 +1,25 @@
-"""Chooses the deployment whose data a restore gets, if several share an archive.
+"""Chooses whose data a restore gets, if several clusters have written to one archive.
 
-A *deployment* is one installation of a store, named by its ``--initial-cluster-token``.
-A *drill* is a trial restore beside the running original. A *timeline* is one store's
-history in the archive, and a ``Span`` is a section of one. The newest timeline is no
-safe choice: it may be a drill's, and an idle original looks just like a stopped one.
+Each store's backup is a *timeline*, made of ``Span``s. The newest is no safe choice:
 
-So a restore goes by *our* deployment, the one that the restored store will run in. It
-uses the first of these groups that has the *target*, the requested moment:
+1. Production runs with ``--initial-cluster-token prod``, and archives.
+2. To test the backup, someone restores it with the token "test". That store archives to
+   the same URL, in a newer timeline, and takes test writes.
+3. Production loses its disk. The newest timeline would give it the test's data.
+
+So each timeline records its *deployment*: the cluster token and the members' URLs. A
+restore compares those with the ones that the restored store will have, "ours". It uses
+the first of these groups that has the requested revision or time, the *target*:
 
 1. The timelines with our token.
 2. The timelines that were written at our peer URLs, in case our token has changed.
 3. All timelines. If those that reached the target are from several deployments, the
    restore lists them and fails.
 
-``selection.py`` then picks a single span from those timelines.
+``selection.py`` then picks a single span from that group.
 
-Older segment headers name no deployment. Such an *unrecorded* timeline counts as ours if
-its data lists a member with one of our client URLs.
+A timeline from an older release is *unrecorded*: it names no deployment. It counts as
+ours if the member list in its data has one of our client URLs.
 """
 
 from __future__ import annotations
@@ -40,10 +43,10 @@ from revstore_archive.reader import SpanReader
 from revstore_archive.selection import choices, has_target, reaches
 
 CLIENT_URLS = re.compile(rb'"clientURLs": ?(\[[^\]]*\])')
-"""Finds members' records in a base backup's raw bytes, which spares opening the file."""
+"""Finds members' records in a full backup's raw bytes, without opening the file."""
 RECORD_BYTES_MAX = 4096
-"""This much of a base's part is searched again with the next part, in case a member's
-record straddles the two.
+"""A backup is downloaded in parts. This much of each is searched again with the next,
+in case a member's record straddles the two.
 """
 SEVERAL = "the archive has timelines of several deployments"
 
@@ -113,7 +116,7 @@ def _own_timelines(
 
     def own_unrecorded(after: str = "") -> set[str]:
         """Return our unrecorded timelines that are newer than timeline ``after``."""
-        # Each timeline's last span that has a base, or has damage that may hide one.
+        # Each timeline's last span with a full backup, or damage that may hide one.
         last_spans = {
             span.timeline: span for span in spans if span.bases or span.problems
         }
@@ -150,7 +153,7 @@ def _has_member(archive: Archive, span: Span, deployment: Deployment) -> bool:
 
 
 def _client_urls(reader: SpanReader) -> Iterator[str]:
-    """Yield the URLs that members have published, in a base backup or after it."""
+    """Yield the URLs that members have published, in a full backup or after it."""
     previous = b""
     for part in reader.parts():
         for urls in CLIENT_URLS.findall(previous[-RECORD_BYTES_MAX:] + part):
@@ -173,20 +176,23 @@ def _published_urls(data: bytes) -> Collection[str]:
 def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) -> None:
     """Raise ConfigError if the newest store ran elsewhere, and an older one ran here.
 
-    "Here" is at the deployment's peer URLs. The newest may be a drill that was given
-    the original's token, or the original after a move. Only the user knows which.
+    Two timelines have our token. The older was written at our peer URL, 10.0.0.1, and
+    the newer at 10.0.0.9. The newer may be a test that was given production's token, or
+    production itself after a move. Only the user knows which.
     """
-    fitting = [(s.timeline, s.last) for s in spans if s.last and _fits(s, target)]
+    candidates = [
+        (s.timeline, s.last) for s in spans if s.last and _may_be_meant(s, target)
+    ]
     urls = set(deployment.peer_urls)
     written_here = [
         (timeline, header)
-        for timeline, header in fitting
+        for timeline, header in candidates
         if header.deployment and urls.intersection(header.deployment.peer_urls)
     ]
     if not written_here:
         return
     own_name, own = written_here[-1]
-    newest_name, newest = fitting[-1]
+    newest_name, newest = candidates[-1]
     is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
     # An unrecorded timeline does not say where it ran.
     if newest.deployment and not is_same_store:
@@ -200,10 +206,10 @@ def _check_one_deployment(
     archive: Archive, spans: list[Span], target: Target, problem: str
 ) -> None:
     """Raise ConfigError if several deployments have reached the target (rule 3)."""
-    fitting = [span for span in spans if _fits(span, target)]
-    has_several_tokens = len(_distinct_tokens(fitting)) > 1
-    if has_several_tokens or _has_unrecorded_deployment(archive, fitting):
-        raise choices(problem, spans, {span.timeline for span in fitting})
+    candidates = [span for span in spans if _may_be_meant(span, target)]
+    has_several_tokens = len(_distinct_tokens(candidates)) > 1
+    if has_several_tokens or _has_unrecorded_deployment(archive, candidates):
+        raise choices(problem, spans, {span.timeline for span in candidates})
 
 
 def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
@@ -226,11 +232,12 @@ def _has_unrecorded_deployment(archive: Archive, spans: list[Span]) -> bool:
     return not any(urls.intersection(owner.client_urls) for owner in recorded)
 
 
-def _fits(span: Span, target: Target) -> bool:
+def _may_be_meant(span: Span, target: Target) -> bool:
     """Return whether a span's store reached the target, and did not start after it.
 
-    The user may mean any store that fits. A store still fits if the retention has
-    deleted the target. Otherwise, a restore could silently take another store's data.
+    The user asks for revision 70. Production had it, but now keeps only 80 to 100. A
+    test store still has its own revision 70. Production must count all the same, or the
+    restore would silently take the test's data.
     """
     # A restored store's own history begins at the revision that it was restored to.
     inherited = span.last.origin.revision if span.last else 0
@@ -255,7 +262,7 @@ def _distinct_tokens(spans: list[Span]) -> set[str]:
 def _is_renamed(old: SegmentHeader, new: SegmentHeader) -> bool:
     """Return whether two headers are from one store, which has only changed its token.
 
-    A restored store would have other IDs, and a copy of the disk other URLs.
+    A restored store would have other random IDs, and a copy of the disk other URLs.
     """
     assert old.deployment is not None
     assert new.deployment is not None

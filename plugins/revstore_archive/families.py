@@ -1,23 +1,23 @@
-"""Decides which timelines form one history. There is no I/O here.
+"""Decides which backups in an archive are of the same store. There is no I/O here.
 
-A *timeline* is what one store has archived. A restored store starts a new timeline,
-which continues the old one's history. Such timelines form a *family*. A restore takes
-the newest timeline of a family. With several families, the user has to choose.
+A *timeline* is what one store has archived. If store A is lost, and B is restored from
+its timeline, B starts a new one. To the user, both are the same store: they form a
+*family*. A restore takes the newest timeline of a family. With several families, the
+user has to choose.
 
-A timeline records a family ID when it starts. A reader corrects that in two cases:
+Each timeline records a family ID in its ``Origin``, and B copies A's. That ID decides,
+except in two cases:
 
-1. A store was started with ``--force-new-cluster``, although its archive had later
-   writes. Its new timeline records a new family ID, and keeps the old ID in
-   ``Origin.succeeds``. The operator has already chosen this store's data, so a restore
-   need not ask again: the timeline counts as part of the old family.
-2. A store started while the archive looked empty, say because the volume was mounted
-   too late. So it *missed* its own earlier timeline, and began another. Suppose that
-   the earlier timeline ends at revision 100. If the new one begins at 100 or later,
-   they are one family. If it begins at 80, the store's disk was stale, and the new
-   timeline is a family of its own.
+1. The archive is at revision 100, and an operator starts a member that has only 80 with
+   ``--force-new-cluster``. Its new timeline gets a new ID, and keeps the old one in
+   ``Origin.succeeds``. The operator has already chosen this data, so a restore need not
+   ask again: the timeline joins the old family.
+2. A store's timeline ends at revision 100. The store restarts before the archive's
+   volume is mounted, so it *misses* that timeline, and begins another. If the new one
+   begins at 100 or later, the two are one family. If it begins at 80, the store's disk
+   was outdated, and the new timeline is a family of its own.
 
-A ``Span`` is a section of a timeline, and a ``Tail`` is a timeline's last segment. The
-``Origin`` in each segment's header has the recorded ID.
+A ``Span`` is a section of a timeline, and a ``Tail`` is a timeline's last upload.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
 
 def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
     """Return each timeline's family. ``ends`` has their last headers, oldest first."""
-    # A store that is restored from a corrected timeline copies the ID as it was
-    # recorded. So a correction must also apply to later timelines with that ID.
+    # Say that B recorded the ID "b", but joins A's family by case 1 or 2. If C is then
+    # restored from B, it copies "b", and must join A's family too.
     corrected: dict[str, str] = {}  # The family for each recorded ID.
     family_of: dict[str, str] = {}
     for timeline, end in ends.items():
@@ -80,9 +80,10 @@ def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
 def _has_missed(later: SegmentHeader, earlier: SegmentHeader) -> bool:
     """Return whether a store began a timeline without seeing its own earlier one."""
     origin = later.origin
+    # These are the random IDs of the members' logs, which a restart keeps.
     is_same_store = bool(later.store_ids & earlier.store_ids)
-    # ``seen`` is None if the archive looked empty when the timeline began. But a header
-    # without an origin gets the defaults: revision 0, and None for ``seen`` as well.
+    # ``seen`` is None if the archive looked empty when the timeline began. It is also
+    # None in a header that has no origin at all, which a revision of 0 shows.
     has_origin = origin.revision != 0
     return is_same_store and has_origin and origin.seen is None
 

@@ -1,14 +1,23 @@
-"""Restores an archive to a *target*: a revision, a time, or the newest state.
+"""Restores a store from its archive, to a revision, a time, or the newest state.
 
-A *timeline* is one store's history in the archive. A *span* is a section of it without
-gaps: *base backups*, and *segments* with the log entries after them. A restore has
-three steps:
+The archive has full backups, called *bases*, and the Raft entries after them. They are
+grouped in *spans*, within which no entry is missing. The spans of one store form its
+*timeline*. To restore revision 250 from a span with bases at revisions 1, 100 and 200:
 
-1. Plan: choose the span (``deployment_choice.py``, ``selection.py``).
-2. Load the last base before the target, and replay to the target (``reader.py``). If
-   the base is damaged, try an older one. If the retention deletes it, plan again.
-3. Collect warnings about whatever the result may lack. After a failure, name the newest
-   moment that can be restored instead.
+1. Choose that span, among all in the archive (``_plan``).
+2. Load the base at 200, and replay the entries up to revision 250 (``reader.py``).
+
+If that fails, the cause decides what comes next:
+
+====================================  ================================================
+the base at 200 is damaged            try the base at 100, which needs a longer replay
+the entries for 230 are damaged       fail, because the base at 100 needs them too
+the running leader has just expired   plan again
+the base
+====================================  ================================================
+
+If damage blocks the way to the requested state, the *target*, the restore fails. Its
+error names the newest state that is intact, so that the user can ask for that.
 """
 
 from __future__ import annotations
@@ -24,13 +33,14 @@ from revstore.hookspecs import DEPLOYMENT
 from revstore.interfaces.listener import Deployment, History, LogPosition, Replayer
 from revstore_archive.catalog import Span, has_expired
 from revstore_archive.clock_steps import resolve_time
-from revstore_archive.deployment_choice import other_deployments, spans_for
+from revstore_archive.deployment_choice import spans_for
 from revstore_archive.downloads import Downloads
-from revstore_archive.families import families, later_writes
+from revstore_archive.families import families
 from revstore_archive.headers import BaseHeader, Origin, Parent
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.options import Values, check_is_past, open_archive, parse_target
 from revstore_archive.reader import Progress, SpanReader
+from revstore_archive.restore_warnings import restore_warnings
 from revstore_archive.retry import status_logger
 from revstore_archive.selection import (
     choose_span,
@@ -53,7 +63,7 @@ class _Outcome(Enum):
     BASE_UNUSABLE = auto()
     """The base cannot be loaded. An older one may still lead to the target."""
     LOG_BROKEN = auto()
-    """The base is intact, but the segments after it do not lead to the target."""
+    """The base is intact, but the entries after it do not lead to the target."""
 
 
 class _ExpiredError(Exception):
@@ -73,7 +83,7 @@ class ArchivedHistory(History):
         self._log_status = status_logger()
         self._archive = open_archive(url, values, self._report)
         self._deployment: Deployment | None = values.get(DEPLOYMENT)
-        """The deployment that the restored store will run in, if that is known."""
+        """The cluster token and URLs that the restored store will have, if known."""
         self._plan()
 
     def _report(self, status: str) -> None:
@@ -82,11 +92,12 @@ class ArchivedHistory(History):
     def _plan(self) -> None:
         target = self._target
         self._spans = read_spans(self._archive, target.timeline)
+        """All spans, oldest first, or those of the timeline that the user has named."""
         if target.time_us is not None:
             check_is_past(target.time_us, newest_time_us(self._spans))
             self._spans = resolve_time(self._spans, target.time_us)
         self._eligible = self._spans
-        """The spans of the deployment that this restore is for."""
+        """``_spans``, without those of other clusters that share the archive."""
         if not target.timeline:
             self._eligible = spans_for(
                 self._archive, self._spans, self._deployment, target
@@ -98,7 +109,7 @@ class ArchivedHistory(History):
         if self._bases:
             base = self._bases[0]
             logged_bytes = span.last.logged_bytes if span.last else 0
-            # For the progress bar: the base, and all segments after it.
+            # For the progress bar: the base, and all entries after it.
             self.size_bytes = base.size_bytes + max(logged_bytes - base.logged_bytes, 0)
 
     def replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
@@ -133,9 +144,9 @@ class ArchivedHistory(History):
     def _candidate_bases(self) -> Iterator[tuple[Span, BaseHeader]]:
         """Yield the bases that lead to the target, best first, each with its span."""
         yield from ((self._span, base) for base in self._bases)
-        # The store may have stayed at the target revision until a later span began.
-        # That span then has a base with the right keys. It is the last resort: it may
-        # have later changes to leases or users, which do not raise the revision.
+        # Say that the target is revision 250, and the store was still at 250 when its
+        # next span began. That span's first base has the right keys too. It is the last
+        # resort: it may have later changes to leases or users, which make no revision.
         for span in self._spans[self._spans.index(self._span) + 1 :]:
             if span.timeline != self._span.timeline:
                 continue
@@ -149,7 +160,7 @@ class ArchivedHistory(History):
         key_errors: list[ConfigError] = []
         has_broken_log = False
         for span, base in self._candidate_bases():
-            # Once a replay has failed, an older base would need the same segments, and
+            # Once a replay has failed, an older base would need the same entries, and
             # more. Only a base at the target itself can do without them.
             if has_broken_log and base.position.revision != self._target.revision:
                 continue
@@ -163,7 +174,11 @@ class ArchivedHistory(History):
                 key_errors.append(error)
             if outcome is _Outcome.REACHED:
                 problems += reader.problems
-                return self._finish(span, base, reader, [*dict.fromkeys(problems)])
+                self.note = self._note(span, reader.moment.position)
+                self.warnings = restore_warnings(
+                    self._spans, span, base, self._target, reader, problems
+                )
+                return self._describe(reader)
             if outcome is _Outcome.LOG_BROKEN:
                 has_broken_log = True
         # A missing key is easy to put right, so it must not be reported as damage.
@@ -187,92 +202,33 @@ class ArchivedHistory(History):
         except (ConfigError, DamagedObjectError) as exc:
             if self._target.time_us != reader.moment.time_us:
                 return _Outcome.LOG_BROKEN, exc
-            # The target is the time of the last intact entry, as ``_advice`` suggests.
-            # The replay met the damage only because it looks one entry ahead to see
-            # whether it must stop. So the error becomes a warning. If a lost entry had
-            # the very same time, the result lacks it.
+            # The entries are intact up to 10:00:00, and the user has asked for just
+            # that time, as ``_advice`` suggests. The replay met the damage only because
+            # it reads on until it sees a later time. So the error becomes a warning. If
+            # a lost entry had the very same time, the result lacks it.
             error = exc
         is_reached = self._is_reached(reader)
         return _Outcome.REACHED if is_reached else _Outcome.LOG_BROKEN, error
 
-    def _finish(
-        self, span: Span, base: BaseHeader, reader: SpanReader, problems: list[str]
-    ) -> str:
-        """Set ``note`` and ``warnings`` after a success, and return the description."""
-        revision, time_us, _ = self._target
-        position = reader.moment.position
+    def _note(self, span: Span, position: LogPosition) -> str:
+        """Return a record of this restore, which the new store keeps in its data.
+
+        If that store archives too, it puts the record into its own timeline
+        (``new_timeline.py``). A later restore then knows that the new timeline carries
+        on this one, and takes it without asking the user to choose.
+        """
+        if (origin := origins(self._spans).get(span.timeline)) is None:
+            return ""
         parent = Parent(
             span.name,
             position.index,
             position.revision,
-            was_newest=revision is None and time_us is None,
-            # A restore clears the NOSPACE alarms. A reader that rebuilds the new
-            # store's first state from this parent must know to do the same.
-            drops_nospace=True,
+            was_newest=self._target.revision is None and self._target.time_us is None,
+            drops_nospace=True,  # Every restore clears the NOSPACE alarms.
             is_automatic=self._is_automatic,
         )
-        # The new store keeps this note in its data. If it archives too, the note becomes
-        # the origin of its timeline, which thereby joins the same family.
-        if origin := origins(self._spans).get(span.timeline):
-            restored = Origin(origin.family, parent.revision, parent=parent)
-            self.note = msgspec.json.encode(restored).decode()
-        warnings = [f"{problem}; the restore did not need it" for problem in problems]
-        warnings += [
-            span.warning,
-            self._later_writes(),
-            self._forced_recovery_warning(),
-        ]
-        warnings.append(other_deployments(self._spans, span.timeline))
-        # Leases, users and compactions change without a new revision. So a base at the
-        # target revision may include such changes from after that revision's write. A
-        # base at index 0 cannot, because it precedes all entries.
-        if base.position.revision == revision and base.position.index > 0:
-            warnings.append(
-                f"revision {revision} comes from a base backup, so its leases, users and "
-                f"compactions are those of {format_time(base.time_us)}"
-            )
-        if time_us is not None and reader.uncertain_between:
-            earliest, latest = map(format_time, reader.uncertain_between)
-            warnings.append(
-                f"the time of the changes after revision {position.revision} is "
-                f"uncertain: the first was made between {earliest} and {latest}, so the "
-                "store may have had them at the requested time; use --to-revision"
-            )
-        if time_us is not None and reader.is_at_end and reader.moment.time_us < time_us:
-            warnings.append(
-                f"the archive ends at {reader.moment}; if the store changed between "
-                "then and the requested time, those changes were not archived"
-            )
-        self.warnings = list(filter(None, warnings))
-        return self._describe(reader)
-
-    def _later_writes(self) -> str:
-        """Return a warning if the chosen timeline lacks its predecessor's writes.
-
-        That happens if the old store kept running after its archive had been restored.
-        """
-        origin = origins(self._spans).get(self._span.timeline, Origin())
-        if origin.parent is None:
-            return ""
-        parent_timeline = origin.parent.span.partition("/")[0]
-        ends = [s.last for s in self._spans if s.timeline == parent_timeline and s.last]
-        return later_writes(origin, ends[-1]) if ends else ""
-
-    def _forced_recovery_warning(self) -> str:
-        """Return a warning if ``--force-new-cluster`` gave up another timeline's writes."""
-        by_timeline = origins(self._spans)
-        # A store that was started with --force-new-cluster, although its archive had
-        # later writes, begins a new family. ``succeeds`` names the family that it left.
-        replaced = by_timeline.get(self._span.timeline, Origin()).succeeds
-        if not replaced:
-            return ""
-        names = [name for name, each in by_timeline.items() if each.family == replaced]
-        if not names:
-            return ""
-        return (
-            f"timeline {names[-1]} has writes that this store lacks, because a forced "
-            "recovery went on without them"
-        )
+        restored = Origin(origin.family, parent.revision, parent=parent)
+        return msgspec.json.encode(restored).decode()
 
     def _should_stop(self, position: LogPosition, next_time_us: int) -> bool:
         """Return whether the replay ends at ``position``, before the next entry."""
@@ -281,8 +237,9 @@ class ArchivedHistory(History):
             return position.revision >= revision
         if time_us is None:
             return False  # The target is the newest state.
-        # If the clock was set back, the time can occur twice. ``time_indexes`` has the
-        # entries of the occurrence that is meant, so stop neither before nor after them.
+        # If the leader's clock was set back from 10:05 to 9:55, then 10:00 occurs
+        # twice. ``time_indexes`` has the entries of the occurrence that is meant, so
+        # stop neither before nor after them.
         indexes = self._span.time_indexes
         if position.index < indexes.start:
             return False
@@ -293,9 +250,9 @@ class ArchivedHistory(History):
         position = reader.moment.position
         if self._target.revision is not None:
             return position.revision == self._target.revision
-        # Say that the best base is at index 900 but damaged, and the segments end at 800.
-        # A replay from an older base then ends at 800 without an error, although the
-        # target is at 900 or later.
+        # Say that the best base is at index 900 but damaged, and the entries end at
+        # 800. A replay from an older base then ends at 800 without an error, although
+        # the target is at 900 or later.
         return position.index >= self._bases[0].position.index
 
     def _describe(self, reader: SpanReader) -> str:
@@ -312,8 +269,8 @@ class ArchivedHistory(History):
         family = by_timeline.get(self._span.timeline)
         up_to_chosen = self._eligible[: self._eligible.index(self._span) + 1]
         for span in reversed(up_to_chosen):
-            # Do not suggest another store's data. But if the chosen timeline has no
-            # intact segment, its family is unknown, and any eligible span will do.
+            # Do not suggest an unrelated store's data. A store and those restored from
+            # it have the same "family". If damage hides ours, any span will do.
             is_related = family is None or by_timeline.get(span.timeline) == family
             if is_related and (found := self._advice(span)):
                 advice = found

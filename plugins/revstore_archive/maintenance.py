@@ -6,7 +6,8 @@ that a restore of the newest state needs. Each call of ``step`` does what is due
 
 1. Delete the parts of base backups whose upload was abandoned.
 2. Check the chain (``chain.py``). If it is damaged, ask ``bases.py`` for a new base.
-3. After a passed check, and only then, delete what has expired (``retention.py``).
+3. Delete what has expired (``retention.py``), but only after a passed check. If the
+   newest base is damaged, an expired one may be all that can still be restored.
 4. Merge small segments (``merging.py``).
 
 It has its own thread, so nothing that it does can delay an upload.
@@ -60,14 +61,13 @@ class Maintenance:
         """The monotonic time at which the next check is due."""
         self._warned_at = -inf
         self._no_merge_at = NO_HEAD
-        """The head at which the last merge failed or found no work, or ``NO_HEAD``.
+        """``WriterState.head`` when the last merge failed or found no work.
 
-        The *head* is the number of a recent segment, which the writer advances from
-        time to time. Only earlier segments are merged, so the next attempt waits until
-        the head moves.
+        Only segments below that number are merged, so the next attempt waits until the
+        uploader has advanced it. ``NO_HEAD`` if there is no need to wait.
         """
         self._is_new_chain = False
-        """True until the chain has been searched for the leftovers of a merge."""
+        """True until we have looked for files left behind by an interrupted merge."""
         self._parts_deleted_for: tuple[WriterState, int] | None = None
         """The writer's state and the count of failed base uploads, as they were when
         abandoned parts were last deleted.
@@ -101,7 +101,7 @@ class Maintenance:
         return self._merge(state, chain) or is_check_due
 
     def _delete_abandoned_parts(self, state: WriterState) -> None:
-        """Look for them once after each takeover, and after each failed upload."""
+        """Look for them once when uploading starts, and after each failed upload."""
         bases = self._bases
         if (occasion := (state, bases.abandoned)) == self._parts_deleted_for:
             return

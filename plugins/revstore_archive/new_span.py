@@ -1,11 +1,12 @@
-"""Starts and seals spans, the sections of a store's archived history without gaps.
+"""Starts and ends a *span*: a full backup, and the Raft entries after it without a gap.
 
-A span is a folder of numbered *segments* with log entries, and of *base backups* to
-replay them on. It starts with segment 0, which has no entries, and only records the
-position of the first base. ``takeover.py`` decides when a new span is needed.
+A store needs a new span when it first archives, and whenever entries were lost before
+their upload. ``takeover.py`` decides that.
 
-A ``Tail`` is a span's last segment. ``Origin`` says where a *timeline*, the series of
-one store's spans, comes from.
+The entries go into numbered objects, the *segments*, and a ``Tail`` is the last of
+them. Segment 0 has no entries, and records only the log position of the full backup,
+the *base*. It is written first, so entries can be uploaded while a large base is on its
+way.
 """
 
 from __future__ import annotations
@@ -48,11 +49,11 @@ class SpanStarter:
         self._stopwatch = stopwatch
         self._write = write
         self._startup: PendingBase | None = open_base(feed)
-        """The *startup backup*: the state before this process took any write.
+        """A backup of the state before this process took any write.
 
-        Clients can write while the leader is still searching the bucket for its span. A
-        restore cannot go back beyond a span's first base. So if that base were opened
-        after the search, the states before those writes could not be restored.
+        The store starts at revision 1, and clients write up to 50 while the leader is
+        still searching the bucket. With a base opened after that search, revisions 1 to
+        49 could never be restored.
         """
 
     def close_startup_backup(self) -> None:
@@ -75,7 +76,8 @@ class SpanStarter:
     ) -> tuple[Tail, PendingBase] | None:
         """Write segment 0, and return it with the first base, which the caller uploads.
 
-        ``previous`` is the timeline's last header, or None for a new timeline.
+        ``previous`` is the last header of the store's previous span, if there is one.
+        ``origin`` says which older backup, if any, the store's data descends from.
         Returns None if another writer has started the span.
         """
         backup = self._choose_base(previous)
@@ -110,16 +112,17 @@ class SpanStarter:
         elapsed_us = self._stopwatch.elapsed_us()
         steps: tuple[ClockStep, ...] = ()
         if previous is not None:
-            # Each header lists the times that the clock was set back (*steps*). Keep
-            # that list, and add to it if the clock went back since ``previous``.
+            # Each header lists the occasions on which the leader's clock was set back.
+            # Keep that list, and add to it if that has happened since ``previous``.
             _, steps = order_times(previous, end.index, [backup.time_us], elapsed_us)
         else:
             is_first_state = backup is self._startup and self._feed.is_new
             if is_first_state:
                 origin = _origin_of_new_store(origin, end.revision)
             origin = replace(origin, first_revision=end.revision)
-        # ``origin.revision`` is the last revision that the timeline inherits rather
-        # than writes. Unless a restore or an earlier span has set it, it is the base's.
+        # A store is restored to revision 100, and is at 120 when its first base is
+        # opened. ``origin.revision`` is then 100, and ``first_revision`` is 120. If no
+        # restore is known, both are the base's.
         if not origin.revision:
             origin = replace(origin, revision=end.revision)
         header = SegmentHeader(
@@ -149,21 +152,22 @@ class SpanStarter:
 
 
 def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
-    """Record that a timeline starts just as its store was created or restored.
+    """Record that the first base has just the state that the store was created with.
 
-    The *parent* is the state that the store was restored to, or an empty store, and
-    ``revision`` is the store's first. No write lies between the parent and this
-    timeline. So until the first base is uploaded, a reader can rebuild the parent and
-    replay the timeline on it (a *stand-in base*). The reader does so only if the parent
-    has ``is_start`` or ``bumped_to`` set.
+    A store is restored from this archive to revision 100, uploads its writes 101 to
+    105, and is lost before its base is complete. Those writes can still be restored:
+    repeat the restore to 100, and replay them on that (``reader.py``). The same works
+    for a store that began empty.
+
+    ``origin.parent`` describes that first state, and ``revision`` is the store's first.
+    A reader takes this route only if we set ``is_start`` or ``bumped_to`` here.
     """
     parent = origin.parent
     if parent and parent.revision == revision:
         return replace(origin, parent=replace(parent, is_start=True))
-    # If the revisions differ, the restore has raised the revision (a *jump*),
-    # and a reader must do the same. A reader repeats the jump in one step with the
-    # restore's other change, the clearing of NOSPACE alarms. An older release's restore
-    # kept the alarms, so its jump cannot be repeated, and there is no stand-in base.
+    # The restore has raised the revision, say from 100 to 1000, and a reader must do
+    # the same. It can do so only together with clearing the NOSPACE alarms. So it
+    # cannot repeat an older release's restore, which kept them.
     if parent and parent.drops_nospace:
         parent = replace(parent, bumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

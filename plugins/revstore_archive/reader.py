@@ -1,15 +1,9 @@
-"""Loads one base backup, and replays the log entries after it, in bounded memory.
+"""Loads one full backup, and replays the Raft entries after it, in bounded memory.
 
-A *timeline* is one store's archived history, and a *span* is a section of it without
-gaps. A span has *base backups*, each stored in *parts*, and numbered *segments* with
-entries. ``history.py`` chooses the span and the base. The ``Replayer`` is the temporary
-store that receives the data.
-
-A store may be lost before its first base has been uploaded. Its segments can still be
-replayed if the timeline begins at the *parent*, the state that the store was created
-with. The span then has a *stand-in base* without data, and ``load`` rebuilds the parent
-instead. For a new store, the parent is empty. For one that was restored from this
-archive, a second reader repeats that restore from the older timeline.
+The full backup is called a *base*, and is stored in parts. The entries are in numbered
+objects, the *segments*. Both belong to a *span*, within which no entry is missing.
+``history.py`` chooses the span and the base. The ``Replayer`` is the temporary store
+that receives the data.
 """
 
 from __future__ import annotations
@@ -52,9 +46,9 @@ class SpanReader:
         self.uncertain_between: tuple[int, int] | None = None
         """The earliest and latest time at which the next entry can have been committed.
 
-        An entry that another leader or an earlier process committed gets a time that
-        is only an upper bound (``SegmentBody.late``). This is set if ``replay`` stops
-        before such an entry, which may in fact be older than the restore's target.
+        Leader A commits a put at 10:00:00 and dies. B learns of it at 10:00:05, and
+        records that time, marked as ``late``. A replay to 10:00:02 stops before the
+        put, although clients had seen it. So this is set if the next entry is marked.
         """
         self.problems: list[str] = []
         """Damaged objects whose entries could be read from other objects."""
@@ -100,18 +94,23 @@ class SpanReader:
             file.unlink(missing_ok=True)
 
     def _load_parent(self, replayer: Replayer, scratch: Path) -> None:
-        """Repeat the restore with which this span's store began, if there was one."""
+        """Rebuild the store's first state, its *parent*, in place of a base.
+
+        Store B is restored from store A's revision 100, uploads its writes 101 to 105,
+        and is lost before its first base is complete. B's span then has a placeholder
+        for the base (``is_stand_in``). So restore A's revision 100 again, and B's
+        segments can be replayed on that. If B began empty, there is nothing to load.
+        """
         replayer.clear()
         if (found := self._parent()) is None:
             return
         reader, parent = found
         reader.load(replayer, scratch, lambda size: None)
         reader.replay(replayer, stop=lambda position, _: position.index == parent.index)
-        # The original restore also dropped NOSPACE alarms, and may have raised the
-        # revision. This span's entries were applied to the result, so do the same.
-        # Without ``drops_nospace``, there is nothing to repeat: an older release made
-        # the restore, and kept the alarms. If it had raised the revision, this span
-        # would have no stand-in base (``new_span.py``).
+        # B's restore also cleared NOSPACE alarms, and may have raised the revision. B's
+        # entries were applied to the result, so do the same. ``drops_nospace`` is False
+        # for an older release's restore, which kept the alarms. If such a restore
+        # raised the revision, the span has no placeholder (``new_span.py``).
         if parent.drops_nospace:
             replayer.repeat_restore(parent.bumped_to or parent.revision)
 
@@ -141,7 +140,7 @@ class SpanReader:
     ) -> None:
         """Apply entries to the loaded base, until ``stop`` or the end of the span."""
         position, logged_bytes = self._base.position, self._base.logged_bytes
-        exact_us = self.moment.time_us  # The latest time that is not a mere bound.
+        exact_us = self.moment.time_us  # The last time that is not marked as late.
         if stop(position, exact_us):
             return
         for header, body in self.segments():

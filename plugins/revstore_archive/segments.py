@@ -1,20 +1,16 @@
-"""Uploads a member's committed entries as segments, while it is the leader.
+"""Uploads the leader's committed Raft entries to the archive, a bucket or a directory.
 
-A *segment* is a numbered object with consecutive entries, and a *span* is a series of
-segments without a gap. Its last segment is its *tail*, and its *head* is a small object
-with the number of a recent one. A new leader first finds its span (``takeover.py``),
-and is then the *writer*. ``upload_policy.py`` decides when to upload what.
+The entries go up in *segments*: objects numbered 0, 1, 2 and so on, in a folder called
+a *span*. The last one is the *tail*. A new leader first finds the tail, or starts a new
+span (``takeover.py``). From then on, it adds a segment whenever ``upload_policy.py``
+says that one is due.
 
-There is no lock on the bucket, although two members can both believe that they lead.
-These invariants make that safe:
+Raft does not keep a deposed leader away from the bucket, and the bucket has no lock. So
+two members may upload at once. That is safe for two reasons:
 
-1. A segment is named by its number, and created with a conditional write. So one of two
-   writers fails, and reads the tail again.
-2. Merging deletes old segments, so a stale writer may succeed in creating segment N
-   again. But N is merged only once the head is beyond it. So after creating N, a writer
-   reads the head. If that is N or more, another writer was there first.
-3. Only committed entries are uploaded, so a deposed leader's segments are correct too.
-4. A follower writes nothing, except for its last upload after losing the leadership.
+- Only committed entries are uploaded, so a deposed leader's segments are correct too.
+- If both upload the same number, the later one notices, and looks for the tail again
+  before it uploads more. See ``_write``.
 """
 
 from __future__ import annotations
@@ -23,20 +19,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
-import msgspec
-
 from revstore.errors import StorageError
 from revstore.interfaces.listener import Feed
 from revstore.interfaces.plugin_tools import get_logger, native
 from revstore_archive import catalog
-from revstore_archive.backlog import Backlog, Changes
+from revstore_archive.backlog import Backlog
 from revstore_archive.buckets import ConflictError, TransientError
 from revstore_archive.catalog import Tail
-from revstore_archive.clock_steps import order_times
-from revstore_archive.deployments import deployment_to_record
-from revstore_archive.headers import Head, SegmentBody, SegmentHeader, payloads
+from revstore_archive.headers import Head, SegmentHeader
 from revstore_archive.new_span import SpanStarter
 from revstore_archive.options import Options
+from revstore_archive.segment_encoding import encode_segment
 from revstore_archive.segment_files import single
 from revstore_archive.stopwatch import Stopwatch
 from revstore_archive.takeover import Takeover
@@ -55,15 +48,14 @@ LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
 STARTUP_BACKUP_S = 30.0
-"""``SpanStarter`` opens a backup at startup, so that a new span can begin before this
-process's first write. An open backup keeps old data from being freed, so it is closed
-after this time.
+"""The time after which the backup that ``SpanStarter`` opens at startup is closed, if
+unused. An open backup keeps old data from being freed.
 """
 DEPOSED_RETRY_S = 30.0
 """The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
-"""A *takeover*, the search for the span, is repeated at once if the archive or the
-member changes meanwhile. From this attempt on, ConflictError is raised instead.
+"""The search for the tail is repeated at once if the archive or the member changes
+meanwhile. From this attempt on, ConflictError is raised instead.
 """
 
 
@@ -80,7 +72,7 @@ class SegmentUploader:
     ) -> None:
         """``on_takeover`` is called before a new ``writer_state`` becomes visible.
 
-        If the span is new, it also gets the backup to upload as the span's first base.
+        If the span is new, it also gets the full backup that the span begins with.
         """
         self._options = options
         self._archive = options.archive
@@ -98,15 +90,14 @@ class SegmentUploader:
             options, feed, backlog, self.uploads, stopwatch, self._starter
         )
         self.writer_state: WriterState | None = None
-        """Set while this member is the writer."""
+        """Set while this member has a span to upload to."""
         self._has_conflict = False
-        """True if the span does not end with our tail. A takeover finds out why."""
+        """True if the span no longer ends where we think, so we must look again."""
         self.unchecked_since_us = now_us()
-        """The Unix time since which the archive is not known to be restorable.
+        """The Unix time from which ``revstore_archive_lag_seconds`` counts.
 
-        The metric ``revstore_archive_lag_seconds`` counts from it, so that it also grows
-        for a leader whose takeover keeps failing. While this member is the writer,
-        ``WriterState.unchecked_since_us`` applies instead.
+        It applies while there is no ``writer_state``, so that the lag also grows if a
+        leader never gets to upload.
         """
         self.last_upload_us = 0
         """The Unix time of the last upload, for the metrics."""
@@ -114,10 +105,8 @@ class SegmentUploader:
         self._uploaded_at = -inf
         self._takeovers = 0
         """The number of takeovers attempted since the last successful one."""
-        self._marked: Tail | None = None
-        """The last tail that got a *mark*, the substitute for a head in a bucket that
-        forbids overwriting; see ``_write_head``.
-        """
+        self._last_mark: Tail | None = None
+        """Set only if the bucket forbids overwriting; see ``_write_head``."""
 
     def step(self, is_draining: bool) -> bool:
         """Take one action; return whether another may be due at once.
@@ -131,10 +120,10 @@ class SegmentUploader:
         feed = self._feed
         if native.monotonic() - self._started_at > STARTUP_BACKUP_S:
             self._starter.close_startup_backup()
-        # "Outvoted" means that our data differs from the majority's, although we have
-        # applied the same entries. A restore from this span would give theirs. If an
-        # operator keeps ours with --force-new-cluster, we need a new span. That flag
-        # takes a restart, so record on disk that we were outvoted.
+        # A comparison of hashes has shown that our data differs from the majority's.
+        # Replaying the archived entries would give their data. If the operator restarts
+        # us with --force-new-cluster to keep ours, the archive needs a new full backup.
+        # So remember this across the restart.
         if feed.is_outvoted():
             self.uploads.set_outvoted()
         # Damaged data must not reach the archive, which may be the only good copy.
@@ -174,7 +163,10 @@ class SegmentUploader:
         return Writer.CONFLICT if self._has_conflict else Writer.ACTIVE
 
     def _upload_deposed(self, state: WriterState, is_draining: bool) -> bool:
-        """Upload once more and stop writing, unless the upload is worth a retry."""
+        """Make a deposed leader's last upload, and stop writing unless a retry is due.
+
+        If the whole cluster is shutting down, no successor may upload these entries.
+        """
         now = native.monotonic()
         state.deposed_at = min(state.deposed_at, now)
         will_retry = False
@@ -194,7 +186,7 @@ class SegmentUploader:
             self.writer_state = None
 
     def _take_over(self) -> None:
-        """Try to become the writer, or to resolve a conflict."""
+        """Find the segment to upload after, as a new leader or after a conflict."""
         self._takeovers += 1
         if (found := self.takeover.run()) is None:
             if self._takeovers >= TAKEOVERS_MAX:
@@ -206,14 +198,13 @@ class SegmentUploader:
         self._starter.close_startup_backup()
         continues_span = first_base is None
         if continues_span:
-            # If an earlier takeover found our uploads gone, the backlog has been
-            # keeping its entries, in case the archive's volume was only unmounted. We
-            # have now found a span to continue, so it can drop uploaded entries again.
+            # The backlog may be keeping uploaded entries, in case the archive's volume
+            # was unmounted and comes back. We have found our span, so that can end.
             self._backlog.keep_after = None
         state = self.writer_state
-        # A conflict can turn out to be our own upload, whose response was lost. The
-        # span is then the same. Keep the state, because a new one would make a running
-        # upload of a base backup start again.
+        # Say that our upload of segment 8 succeeded, but the response was lost. The
+        # retry conflicts with our own segment, and the search finds the same span. Keep
+        # the state then: a new one would restart a running upload of a full backup.
         if state is None or state.span != tail.span:
             head = NO_HEAD
             if continues_span:
@@ -226,21 +217,20 @@ class SegmentUploader:
         self._has_conflict = False
 
     def _confirm(self, state: WriterState, tail: Tail) -> None:
-        """Record that a segment is archived, and part of this member's history."""
+        """Record that the archive has our entries up to the end of ``tail``."""
         state.tail = tail
         self.uploads.confirm(tail.span, tail.header)
-        # Backups expire by an age that leaders count on their monotonic clocks. The
-        # header may be an earlier leader's, so continue from the age that it records.
+        # Backups expire by an age that each leader counts on from the last header's.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
         # Used only in warnings and errors about archived revisions that we lack.
         self._backlog.shared_revision = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
-        """Upload a segment and the head, if they are due; return whether more may be."""
+        """Upload whatever is due; return whether more may be."""
         intervals = (native.monotonic() - self._uploaded_at) / self._options.interval_s
         is_due = is_segment_due(
-            is_header_stale=self._is_stale(state.tail.header),
+            is_header_stale=self._is_header_stale(state.tail.header),
             has_requests=self._backlog.waiting_since_us is not None,
             is_full=self._backlog.size_bytes >= SEGMENT_BYTES,
             is_last_chance=is_last_chance,
@@ -257,29 +247,31 @@ class SegmentUploader:
             self._write_head(state)
         return has_uploaded
 
-    def _is_stale(self, header: SegmentHeader) -> bool:
-        """Return whether a restore would be misled by the last segment's header.
-
-        If so, a segment is uploaded even without requests, for the sake of a new
-        header.
-        """
-        # --restore-if-empty must not restore one member of a cluster on its own, so the
-        # archive must show a second member even if the store is idle.
+    def _is_header_stale(self, header: SegmentHeader) -> bool:
+        """Return whether even an idle store must upload, to correct the last header."""
+        # A single member archives, a second one joins, and no client writes. If the
+        # header still said "no peers", --restore-if-empty could restore one of the two
+        # as a cluster of its own.
         if self._feed.has_peers() != header.is_from_cluster:
             return True
-        # An older release's header does not name the deployment (the installation) that
-        # wrote it, so a restore would have to guess.
+        # An older release does not record the cluster token, by which a restore tells
+        # apart the clusters that share an archive.
         return header.deployment is None
 
     def _segments_after_head(self, state: WriterState) -> int:
-        """Return the number of segments that neither the head nor a mark covers."""
-        marked = self._marked
-        mark = marked.number if marked and marked.span == state.span else 0
-        return state.tail.number - max(state.head, mark)
+        """Return the number of segments uploaded since the last ``_write_head``."""
+        mark = self._last_mark
+        marked = mark.number if mark and mark.span == state.span else 0
+        return state.tail.number - max(state.head, marked)
 
     def _write_head(self, state: WriterState) -> None:
-        """Point the head at our tail, unless a successor has moved it further."""
+        """Store our tail's number in the span's *head*, a small object of its own.
+
+        If segments 8 and 9 were lost, the span would seem to end at 7. A head of 9
+        shows a restore that they are missing.
+        """
         number, span = state.tail.number, state.span
+        # Do not move the head back if a later leader has advanced it.
         self._has_conflict |= catalog.is_overtaken(self._archive, span, number + 1)
         try:
             if not self._has_conflict:
@@ -289,20 +281,19 @@ class SegmentUploader:
             raise
         except StorageError as exc:
             # The bucket forbids overwriting, or wants the permission to delete for it.
-            if self._marked is None:
+            if self._last_mark is None:
                 LOG.warn(
                     f"segments are not merged while the head cannot be updated: {exc}"
                 )
-            # Without a head, nothing would reveal a loss of the newest segments. So
-            # write a mark: it holds the number too, but has a new name each time.
+            # Store the number under a new name each time instead, as a "mark".
             catalog.write_mark(self._archive, span, number)
-            self._marked = state.tail
+            self._last_mark = state.tail
 
     def upload_to(self, state: WriterState, index: int) -> Tail | None:
-        """Upload the entries up to ``index`` now, for a base backup that includes them.
+        """Upload the entries up to ``index`` now, for a full backup that includes them.
 
-        Returns the tail, or None if ``state`` is no longer the writer's, or entries are
-        missing. It runs on the thread of ``BaseUploader``.
+        Returns the tail, or None if ``state`` is obsolete, or entries are missing. It
+        runs on the thread of ``BaseUploader``.
         """
         with self._lock:
             while self.writer_state is state and not self._has_conflict:
@@ -327,8 +318,10 @@ class SegmentUploader:
             return True
         if not changes.entries:
             return False
-        data = payloads(changes.entries)
-        header, body = self._encode(tail.header, changes, data)
+        elapsed_us = self._stopwatch.elapsed_us()
+        header, body = encode_segment(
+            tail.header, changes, self._feed, self._backlog, elapsed_us
+        )
         new_tail = Tail(tail.span, tail.number + 1, header)
         if self._write(new_tail, body):
             state.sizes.append((new_tail.number, len(body)))
@@ -338,69 +331,27 @@ class SegmentUploader:
         self._uploaded_at = now
         return True
 
-    def _encode(
-        self, previous: SegmentHeader, changes: Changes, data: list[bytes]
-    ) -> tuple[SegmentHeader, bytes]:
-        """Return the header and body of the segment after ``previous``."""
-        elapsed_us = self._stopwatch.elapsed_us()
-        terms = [entry.term for entry in changes.entries]
-        first_index = changes.entries[0].index
-        times_us, clock_steps = order_times(
-            previous, first_index, changes.times_us, elapsed_us
-        )
-        late = _late_changes(changes.late, data)
-        body = msgspec.msgpack.encode(SegmentBody(terms, times_us, data, late))
-        header = SegmentHeader(
-            first_index=first_index,
-            end=changes.end,
-            time_us=times_us[-1],
-            logged_bytes=previous.logged_bytes + len(body),
-            store_ids=self._feed.store_ids(),
-            last_request=self._backlog.last_request(changes.end.index),
-            origin=previous.origin,
-            elapsed_us=elapsed_us,
-            clock_steps=clock_steps,
-            has_peers=self._feed.has_peers(),
-            has_etcd_rules=self._feed.has_etcd_rules(),
-            deployment=deployment_to_record(self._feed, previous),
-        )
-        return header.with_recoveries(self._feed.recoveries()), body
-
     def _write(self, tail: Tail, body: bytes = b"") -> bool:
-        """Create a segment; return False if its number was taken (invariants 1 and 2)."""
+        """Create a segment; return False if its number has been used before."""
         archive = self._archive
         # Recorded first, because the upload may succeed without a response.
         self.uploads.add_attempt(tail.span, tail.header)
         name = f"{tail.span}/{single(tail.number).path}"
+        # The old leader A and the new leader B both upload segment 8. The write is
+        # conditional on the name being free, so one of them fails.
         if not archive.write(name, tail.header, body):
             return False
         self.last_upload_us = now_us()
-        # A later leader may have written this segment long ago, and then merged and
-        # deleted it. The head is then at or beyond its number. If the head cannot be
-        # read, assume that it is not, so that uploads go on. The next base backup
-        # repeats this check, and does not ignore errors.
+        # But a name can become free again:
+        #
+        # 1. A is about to upload segment 8, and its process is paused.
+        # 2. B is elected, uploads 8 to 90, and sets the head to 90.
+        # 3. B merges old segments into one file, and deletes them, including 8.
+        # 4. A resumes and creates 8. It would go on to 9, far behind the real tail.
+        #
+        # Only segments below the head are merged. So A reads the head, and 8 or more
+        # means that another leader was there first. If the head cannot be read, uploads
+        # go on: the next full backup repeats this check, and does not ignore errors.
         with suppress(StorageError):
             return not catalog.is_overtaken(archive, tail.span, tail.number)
         return True
-
-
-def _late_changes(late: list[int], data: list[bytes]) -> list[int]:
-    """Return the offsets for ``SegmentBody.late``, without those that need no warning.
-
-    A *late* entry was committed by another leader or an earlier process, perhaps long
-    before its recorded time. A restore to a time warns if it stops just before a late
-    entry, because it may lack a change. A late request always needs that warning. A
-    late empty entry needs it only if it leads up to a late request, or to the segment's
-    end. With ``-`` for an empty entry, ``x`` for a request, and brackets around the
-    late ones::
-
-        [- x -] x    keeps offsets 0 and 1, but not 2
-    """
-    kept: list[int] = []
-    # Go backwards, and assume that the next segment begins with a late change.
-    next_kept = len(data)
-    for offset in reversed(late):
-        if data[offset] or offset + 1 == next_kept:
-            kept.append(offset)
-            next_kept = offset
-    return sorted(kept)

@@ -1,10 +1,14 @@
-"""Stops a member whose data is older than its archive, as after a disk was rolled back.
+"""Stops a member that starts with older data than its own backup has.
 
-Such a member would serve without writes that clients saw acknowledged. So each process
-compares its log with the *tail*, the last uploaded segment, of its store's *timelines*,
-the histories in the archive. It does so before it writes there. A member that is
-*behind* lacks writes that a tail has. It may only be lagging, so it first catches up
-with its cluster, and is then compared again:
+1. A single member acknowledges writes up to revision 100, and archives them.
+2. Its VM is rolled back to last night's disk snapshot, at revision 80.
+3. The member starts normally. It would serve without revisions 81 to 100, and use those
+   numbers again for other writes.
+
+Raft cannot notice that, but the archive can. So each process compares its log with the
+archive before it uploads there. A member that is *behind* lacks archived writes. It may
+just be a lagging follower, so it first catches up with its cluster, and stops only if
+it is still behind:
 
     PENDING --- not behind -------------------------------> PASSED
       |   |                                                  ^  ^
@@ -16,11 +20,11 @@ with its cluster, and is then compared again:
                                                    v
                                                 STOPPED
 
-PASSED is final. A timeline that gets ahead later is the work of a copy of the store,
+PASSED is final. If the archive gets ahead later, a copy of the store is writing there,
 and a copy must not be able to stop the original.
 
-Copies of a disk have the same *store IDs*. A restored store has new ones, but its
-timeline is in the same *family* as the original's. ``__init__.py`` has all the terms.
+A *timeline* is the folder with one store's backup, and its ``Tail`` is its last upload.
+A store that is restored from it starts a new timeline, in the same *family*.
 """
 
 from __future__ import annotations
@@ -46,9 +50,9 @@ class State(Enum):
     PENDING = auto()
     """The archive has not been read yet."""
     PASSED_EMPTY = auto()
-    """The archive had no timeline of this store. Its volume may just not be mounted
-    yet. So the check is repeated whenever this member, as the leader, looks for a span
-    to upload to (a *takeover*). Only timelines that began before this process count.
+    """The archive had no timeline of this store, so the member may serve. But the
+    archive's volume may just not be mounted yet. So the check is repeated whenever this
+    member, as the leader, looks for the place to upload to.
     """
     CATCHING_UP = auto()
     """The archive is ahead, but the member's log or its peers may have the rest."""
@@ -121,7 +125,7 @@ class StartCheck:
             return self._has_passed()
 
     def run_on_follower(self) -> None:
-        """Run the check unless it has passed. A leader runs it in its takeover instead.
+        """Run the check unless it has passed. On a leader, ``takeover.py`` runs it.
 
         Raises: StorageError.
         """
@@ -130,39 +134,37 @@ class StartCheck:
             with suppress(Unavailable):
                 self.run()
 
-    def is_given_up(self, tail: Tail) -> bool:
-        """Return whether the operator has chosen this store's data over a timeline's.
-
-        Starting a store with ``--force-new-cluster`` chooses its data. If the store
-        that wrote the timeline was forced too, the later choice wins.
-        """
+    def is_overruled(self, tail: Tail) -> bool:
+        """Return whether the operator has chosen our data over a timeline's writes."""
         header = tail.header
         # An older header does not say when its store was forced. That may have been as
         # late as its last write, so assume that time.
-        chosen_at = (
+        forced_at = (
             header.time_us / 1e6 if header.chosen_at is None else header.chosen_at
         )
-        return not self._must_stop_for(chosen_at)
+        return self._was_forced_after(forced_at)
 
-    def _must_stop_for(self, other_chosen_at: float) -> bool:
-        """Return whether a timeline with writes that this member lacks would stop it.
+    def _was_forced_after(self, time_s: float) -> bool:
+        """Return whether ``--force-new-cluster`` chose our data after a Unix time.
 
-        ``other_chosen_at`` is the Unix time at which an operator last chose that
-        timeline's data, or 0. The member may go on only if its own was chosen later.
+        The flag tells a store to go on without the writes that it lacks. But if we were
+        forced on Monday, and the store in the archive on Tuesday, the operator's last
+        choice was the other one. ``time_s`` is 0 if that store was never chosen.
         """
         found = Findings(
             other_has_extra_writes=True,
             chosen_at=self._feed.recoveries().chosen_at,
-            other_chosen_at=other_chosen_at,
+            other_chosen_at=time_s,
         )
-        return decide(found) is Verdict.STOP
+        return decide(found) is not Verdict.STOP
 
     def _compare(self) -> None:
         """Read the archive. After an error the state stays, so the check is repeated."""
         state = self._state
         tails = list(catalog.tails(self._archive))
         if state is State.PASSED_EMPTY:
-            # A timeline that began after this process is its own, or a running copy's.
+            # Ignore timelines that began after this process did. We have started them
+            # ourselves, or a running copy has.
             started_us = self._started_us
             tails = [t for t in tails if catalog.started_before(t.timeline, started_us)]
         self._tails = own_tails(self._feed, tails)
@@ -179,7 +181,10 @@ class StartCheck:
             self._feed.stop(self._explain(ahead))
 
     def _with_store_ids(self, tails: list[Tail]) -> list[Tail]:
-        """Return the timelines that this store, or a copy of its disks, has written."""
+        """Return the timelines that this store, or a copy of its disks, has written.
+
+        Each member's log has a random ID. A copied disk keeps it; a restore does not.
+        """
         ids = self._feed.store_ids()
         return [tail for tail in tails if tail.header.store_ids & ids]
 
@@ -187,61 +192,70 @@ class StartCheck:
         """Return a tail with writes that the member lacks; ``tails`` is newest first."""
         if not (related := self._with_store_ids(tails)):
             return None
-        # First look for a store that has replaced this one. It was restored from our
-        # timeline, so it has other IDs, but a newer timeline in the same family.
+        # A store that was restored from our backup has other IDs, but a newer timeline
+        # in our family.
         own = related[0]
         family = own.header.origin.family
         newer = tails[: tails.index(own)]
         restored = [tail for tail in newer if tail.header.origin.family == family]
         if any(self._is_replacement(tail, own) for tail in restored):
             return restored[0]  # The newest, as it may have been replaced in turn.
-        return self._find_diverged([t for t in related if not self.is_given_up(t)])
+        return self._find_diverged([t for t in related if not self.is_overruled(t)])
 
     def _is_replacement(self, newer: Tail, own: Tail) -> bool:
         """Return whether a store was restored in this one's place, and has taken writes.
 
-        ``--restore-if-empty`` does that by itself if a disk is missing for one start.
-        When the disk comes back, its data is stale.
+        1. Our disk is at revision 100, and fails to mount for one start.
+        2. ``--restore-if-empty`` restores revision 100 into the empty directory. That
+           store serves our clients, and archives their writes in ``newer``.
+        3. At the next start, our disk is back. It matches its timeline, ``own``, but
+           lacks the writes of step 2.
+
+        An operator who only tests a restore also leaves a newer timeline, and that must
+        not stop us. The checks below tell the two apart.
         """
         header = newer.header
-        parent, deployment = header.origin.parent, header.deployment
-        if parent is None or deployment is None:
+        restore, deployment = header.origin.parent, header.deployment
+        if restore is None or deployment is None:
             return False
         # A store that was restored to an earlier moment is not meant as a continuation.
-        if not parent.was_newest:
+        if not restore.was_newest:
             return False
-        # A replacement runs at one of this store's peer URLs; a drill runs elsewhere.
+        # A replacement runs at one of this store's peer URLs; a test runs elsewhere.
         shared_urls = set(deployment.peer_urls) & set(self._feed.deployment.peer_urls)
-        is_automatic = parent.is_automatic
-        # An older header lacks the field. The only sign of an automatic restore is then
-        # that it raised the revision (a *jump*).
+        is_automatic = restore.is_automatic
+        # An older header lacks the field. The only sign of --restore-if-empty is then
+        # that the restore raised the revision.
         if is_automatic is None:
-            is_automatic = bool(parent.bumped_to)
-        # A drill by hand often has the default URL, on whichever machine it runs. So
-        # sharing that URL counts only for an automatic restore.
+            is_automatic = bool(restore.bumped_to)
+        # A test by hand often has the default URL, localhost, on whichever machine it
+        # runs. So sharing that URL counts only for --restore-if-empty.
         if not is_automatic:
             shared_urls.discard(DEFAULT_PEER_URL)
         if not shared_urls:
             return False
         # A replacement that has taken no writes has nothing that this store lacks.
-        first_revision = header.jumped_to or parent.bumped_to or parent.revision
+        # It began at the restored revision, unless the restore raised that.
+        first_revision = header.jumped_to or restore.bumped_to or restore.revision
         if header.end.revision <= first_revision:
             return False
         # If this store wrote after the other had started, the two ran side by side.
         if catalog.started_before(newer.timeline, own.header.time_us):
             return False
-        # The restore counts as a choice of the other store's data. This member goes on
-        # only if it was started with --force-new-cluster after that.
-        return self._must_stop_for(catalog.start_time_us(newer.timeline) / 1e6)
+        # We have been replaced, unless the operator has since gone back to our disk
+        # with --force-new-cluster.
+        return not self._was_forced_after(catalog.start_time_us(newer.timeline) / 1e6)
 
     def _find_diverged(self, tails: list[Tail]) -> Tail | None:
-        """Return our family's newest tail, if it has requests that the member lacks."""
+        """Return our family's newest tail, if it has client writes that we lack."""
         matcher = self._matcher
         if not any(map(matcher.has_diverged, tails)):
             return None
-        # The extra entries may be from a copy, which must not stop us. A diverged copy
-        # starts a new family, so only our own family counts. That is the family of the
-        # newest timeline that is known to be ours, or else of the newest one of all.
+        # Some timeline has entries that we lack. But say that a copy of our disk was
+        # started last week, found that it had diverged, and began a timeline in a new
+        # family. Its writes must not stop us, so only our own family counts. That is
+        # the family of the newest timeline whose entries are known to be ours. If there
+        # is none, as after a rollback, take the newest timeline's.
         known_own = (tail for tail in tails if matcher.relation(tail).is_own)
         family = next(known_own, tails[0]).header.origin.family
         newest = next(tail for tail in tails if tail.header.origin.family == family)
@@ -255,8 +269,8 @@ class StartCheck:
 
     def _explain(self, ahead: Tail) -> str:
         """Return the error message with which the member stops."""
-        # Name only revisions that we certainly lack. Leave out those that we may share
-        # with the timeline, and those that it inherited from before its start.
+        # Name only revisions that we certainly lack: not those that we may have
+        # uploaded ourselves, nor those from before the timeline began.
         first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"

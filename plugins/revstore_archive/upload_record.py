@@ -1,20 +1,20 @@
 """A member's record of what it has archived, in a file next to its data.
 
-A leader may continue a *span*, a series of uploaded *segments* of log entries, only if
-the last segment is part of its own history. Normally it compares the entries
-(``log_matching.py``). After a long outage of the bucket, it no longer has the entries,
-and checks this record instead. PostgreSQL's ``archive_status`` is similar.
+The leader uploads its Raft entries in numbered objects, the *segments*, to a folder
+called a *span*. Before it appends to a span, it must know that the last segment has its
+own entries, and not those of a store that runs on a copy of its disk. Normally it
+compares that segment with the entries in its memory (``log_matching.py``). But:
 
-A copy of the data directory has the record too, but only for the segments from before
-the copy, which are its history as well.
+1. The member uploads up to entry 100, and then the bucket goes down.
+2. The outage is so long that entry 100 is dropped from memory.
+3. The bucket is back, and there is nothing left to compare.
+
+This record then says that the span is ours up to entry 100. A copy of the disk has the
+record too, but only for uploads from before the copy, whose entries it shares.
 
 If an update of the file is lost, the member fails to recognize a segment of its own,
-and at worst starts a new timeline. So the file is not synced, and errors are ignored.
-
-The exception is ``was_outvoted``, which says that the member's data has differed from
-the majority's. If that flag were lost, the member could continue a span that restores
-to the majority's data instead of its own. So while the flag is set, the file is synced,
-and a failed write is repeated.
+and at worst starts its backup again in a new folder. So the file is not synced, and
+errors are ignored. The exception is ``UploadRecord.was_outvoted``.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ class _Record(msgspec.Struct, frozen=True):
     """The spans that it wrote to before ``span``, oldest first.
 
     If the archive's volume is not mounted, the member finds an empty directory, and
-    starts a new timeline there. Once the volume is mounted, it must still recognize the
+    starts a new span there. Once the volume is mounted, it must still recognize the
     span that it wrote to before.
     """
     restored_from: Origin | None = None
-    """The ancestry of a restored store, for the headers of its first timeline.
+    """The archived state that this store was restored from, for its first upload.
 
     Only older files have it. A restore now puts it into the store's data instead, as
     ``Restore.note``.
@@ -102,10 +102,13 @@ class UploadRecord:
     def was_outvoted(self) -> bool:
         """True if the data has differed from the majority's since the last upload.
 
-        The member has applied the same entries as the others, with another result. A
-        restore from the current span would give the majority's data. If the operator
-        keeps this member's instead, with ``--force-new-cluster``, the archive needs a
-        new span, whose base backup has that data.
+        Members A, B and C apply the same entries, but a comparison of hashes shows that
+        C's data differs. The operator keeps C's, with ``--force-new-cluster``. If C
+        went on with the span, a restore would replay it to A's and B's data. So C must
+        start a new span, with a full backup of its own.
+
+        This flag must survive C's restart. So while it is set, the file is synced, and
+        a failed write is repeated.
         """
         return self._record.was_outvoted
 
@@ -143,10 +146,10 @@ class UploadRecord:
             former=tuple(former[-FORMER_SPANS_MAX:]),
             # The span's end is known now, so the attempts no longer matter.
             attempts=(),
-            # The store has a timeline now, and each of its segments has the origin.
+            # Each segment's header has this from now on.
             restored_from=None,
             # After being outvoted, a member continues no span (``log_matching.py``). So
-            # if the flag was set, ``span`` is new, and its base has this member's data.
+            # if the flag was set, ``span`` is new, and begins with this member's data.
             was_outvoted=False,
         )
         self._save(record)

@@ -48,10 +48,8 @@ class WriterState:
     head: int = NO_HEAD
     """The number of a recent segment, as stored in the span's ``head`` object.
 
-    A deposed leader's upload normally fails, because its successor has taken the
-    segment's number. But a merge deletes segments, which frees their numbers. So only
-    segments before the head are merged, and a leader reads the head after each upload.
-    If the head has reached the new segment's number, another leader was there first.
+    Only segments below it may be merged and deleted. ``SegmentUploader._write`` relies
+    on that to notice that another leader has used a segment's number before.
     """
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)

@@ -4,8 +4,9 @@ from itertools import product
 
 from revstore_archive import catalog
 from revstore_archive.log_matching import Relation
+from revstore_archive.new_timeline import Family, choose_family
 from revstore_archive.start_check import State, next_state
-from revstore_archive.takeover import Family, choose_family, choose_timeline
+from revstore_archive.takeover import choose_timeline
 from revstore_archive.upload_policy import (
     IDLE_INTERVALS,
     Action,

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 import revstore
 from revstore.cli.files import temporary_copy
 from revstore.errors import ConfigError, CorruptionError
-from revstore_archive import backlog, new_span, segments, takeover
+from revstore_archive import backlog, new_span, new_timeline, segment_encoding, takeover
 from revstore_archive.deployments import deployments_of
 from revstore_archive.keys import new_key
 from revstore_archive.times import format_time, now_us
@@ -98,9 +98,10 @@ def tokens(url):
 def older_release():
     """Write segment headers that name no deployment."""
     with pytest.MonkeyPatch.context() as patch:
-        for module in (segments, new_span):
+        for module in (segment_encoding, new_span):
             patch.setattr(module, "deployment_to_record", lambda *_: None)
-        patch.setattr(takeover, "may_continue", lambda *_: True)
+        for module in (takeover, new_timeline):
+            patch.setattr(module, "may_continue", lambda *_: True)
         yield
 
 
