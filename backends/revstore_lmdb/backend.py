@@ -96,7 +96,8 @@ CLOSE_WAIT_S = 10.0
 LARGE_BATCH_ROWS = 1000
 """Batches that change at least this many rows trigger ``_release_pages``."""
 FILE_QUOTAS_MAX = 1.5
-"""File size, as a multiple of the quota, at which stalled read views are closed."""
+"""File size at which stalled read views are closed, as a multiple of the quota or of
+the pages in use, whichever is more. The quota counts data, so the pages can exceed it."""
 SMALL_FILE_BYTES = 16 << 20
 """A smaller file keeps its readahead without a look at the memory."""
 CLOSED = "the lmdb backend is closed"
@@ -302,7 +303,8 @@ class LmdbBackend(Backend):
         ]
         if not stalled or not self._quota_bytes:
             return
-        if size + sum(sizes) > self._quota_bytes * FILE_QUOTAS_MAX:
+        full_bytes = max(self._quota_bytes, self.stats().size_in_use_bytes)
+        if size + sum(sizes) > full_bytes * FILE_QUOTAS_MAX:
             for view in stalled:
                 view.end(STALLED)
 

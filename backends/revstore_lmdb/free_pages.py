@@ -33,7 +33,7 @@ FREE_BYTES_MAX = 1 << 30
 """A merge takes quadratic time, and would then outlast a flush."""
 STORE_BYTES_MIN = 32 << 20
 QUOTA_SHARE_MAX = 0.75
-"""The usual alerts compare the file's size with the quota."""
+"""Volumes are sized by the quota, so a file near it gets no extra free pages."""
 SLOW_ROWS_MIN, SLOW_ROW_S, SLOW_COMMITS = 100, 100e-6, 3
 """The disk is slow after this many commits in a row, each with this time per row."""
 

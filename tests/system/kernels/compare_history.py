@@ -88,6 +88,10 @@ def choose_reads(store, rng, keys, stored):
         open_view = partial(nullcontext, view)
         return finish(hashing.hash_kv(store.layers, open_view, floor, upto))
 
+    def find(view):
+        keys, sums, size = batches.find_checksums(view, name, near)
+        return dict(zip(keys, sums, strict=True)), size
+
     def compaction(view):
         batch, _ = batches.read_batch(view, CHANGES, b"", None, 4096)
         return obsolete_keys(batch, floor, upto)
@@ -106,7 +110,7 @@ def choose_reads(store, rng, keys, stored):
             bytes_max=bytes_max,
         ),
         lambda view: list(batches.scan_batches(view, name, *limits)),
-        lambda view: dict(zip(*batches.find_checksums(view, name, near), strict=True)),
+        find,
         verify,
     ]
 

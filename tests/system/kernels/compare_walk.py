@@ -122,9 +122,12 @@ def find_sums(view, rows, wanted):
     """Look keys up together; return whether the kernel answered."""
     find = partial(CHECKS.code.find_checksums, Column.of(wanted))
     if found := view.read_trees([CURRENT], CHECKS, find):
-        for key, code in zip(wanted, array("q", found), strict=True):
+        *codes, size = array("q", found)
+        for key, code in zip(wanted, codes, strict=True):
             right = checksums(CURRENT, [(key, rows[key])])[0] if key in rows else -1
             assert code in (right, -2)
+            size -= len(rows[key]) if code >= 0 else 0
+        assert size == 0
     return bool(found)
 
 

@@ -119,7 +119,7 @@ def describe_status(
         tuple(voters for voters in (conf.voters, conf.voters_outgoing) if voters),
         frozenset({replica.member_id, *active} if replica.is_leader else ()),
         replica.settings.backend.name,
-        replica.space.flushed_bytes,
+        replica.space.in_use_bytes,
         identity,
     )
 

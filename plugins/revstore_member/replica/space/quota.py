@@ -1,7 +1,6 @@
 """Decides whether the store has room for a write.
 
-The quota covers the backend plus unflushed data. If the backend reuses freed space,
-only the space in use counts; otherwise its size on disk does.
+The quota covers the backend plus unflushed data; ``counting`` measures the backend.
 """
 
 from __future__ import annotations
@@ -12,7 +11,10 @@ from typing import Literal, NamedTuple
 from revstore import errors
 from revstore.interfaces.ports import Clock
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.space.counting import DataSize, counted_bytes, measure_data
 from revstore_member.replica.space.reserve import Reserve
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.checks.checksums import Ledger
 from revstore_member.state.mvcc.store import Store
 
 MEASURE_INTERVAL_S = 1.0
@@ -37,6 +39,11 @@ class Space:
         self._clock = clock
         self._store = store
         self.flushed_bytes = 0
+        """The part of ``used_bytes`` that is in the backend; not its size on disk."""
+        self.in_use_bytes = 0
+        """The backend's space in use, which a copy of it needs at most."""
+        self.data = DataSize(0, 0)
+        self._ledger = Ledger(sealed=False)
         self._measured_at = 0.0
         self._reserve = reserve
         self._disk_room_bytes = inf
@@ -53,15 +60,25 @@ class Space:
         """Update the size. Raises: StorageError."""
         self._measured_at = self._clock.now()
         stats = self._store.backend.stats()
-        reuses_space = self._store.backend.capabilities.reuses_space
-        self.flushed_bytes = (
-            stats.size_in_use_bytes if reuses_space else stats.size_bytes
-        )
+        view = self._store.layers.snapshot
+        if isinstance(view, CheckedView):  # It is not while a snapshot is installed.
+            self._ledger = view.ledger
+        engine = self._store.backend.capabilities
+        self.flushed_bytes = counted_bytes(engine, stats, self._ledger)
+        self.in_use_bytes = stats.size_in_use_bytes
+        self.data = measure_data(self._ledger)
         self._disk_room_bytes = self._reserve.measure_room(stats)
 
     def used_bytes(self) -> int:
         """Return the size that counts against the quota."""
         return self.flushed_bytes + self._store.flushes.unflushed_bytes()
+
+    def history_bytes(self) -> int:
+        """Return the part of ``flushed_bytes`` that a compaction can free.
+
+        It is exact where the quota counts the data, and otherwise in proportion to it.
+        """
+        return round(self.flushed_bytes * self.data.history_share)
 
     def room(self) -> Room:
         """Return the room as of the last measurement, less the writes since then."""

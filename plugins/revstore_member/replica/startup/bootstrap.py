@@ -146,6 +146,9 @@ def open_replica(
         check(lambda _: store)
         # After the checks, so that a refused start converts nothing.
         backend.prepare_writes()
+        if settings.quota_bytes > 0:
+            store.backend.complete_ledger(start.on_batch)
+            store.renew_snapshot()
         local_id, _ = entries.decode_metadata(wal.recovery().metadata)
         if storage.notes is not None:
             convert_notes(storage.notes, wal, store, local_id, unix_time)

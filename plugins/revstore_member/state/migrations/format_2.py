@@ -20,7 +20,7 @@ from revstore_member.state.migrations.old_rows import (
 )
 from revstore_member.state.migrations.progress import ProgressLog
 from revstore_member.state.mvcc.checks.checked_view import CheckedView
-from revstore_member.state.mvcc.checks.checksums import Ledger, seal
+from revstore_member.state.mvcc.checks.checksums import Ledger, seal, size_of_values
 from revstore_member.state.mvcc.rows.meta_row import (
     FORMAT,
     STATE_KEY,
@@ -63,6 +63,7 @@ def _next_batch(view: CheckedView) -> tuple[WriteBatch, int, bool]:
     """Return the batch, the number of rows that it converts, and if it is the last."""
     old = _partial(view)
     tallies, starts = dict(old.tallies), dict(old.unconverted)
+    value_bytes = dict(old.value_bytes)
     batch = WriteBatch()
     rows = size = 0
     while starts and rows < BATCH_ROWS and size < BATCH_BYTES:
@@ -70,6 +71,8 @@ def _next_batch(view: CheckedView) -> tuple[WriteBatch, int, bool]:
         for pairs in view.scan(name, starts[name], None, chunk=_CHUNK):
             sums, sealed = seal(name, pairs, has_suffix=old.sealed)
             tallies[name] = tallies.get(name, old.tally(name)).plus(sums)
+            if name in value_bytes:
+                value_bytes[name] += size_of_values(pairs)
             starts[name] = pairs[-1][0] + b"\0"
             chunk_bytes = _size(pairs)
             if old.sealed:
@@ -82,9 +85,10 @@ def _next_batch(view: CheckedView) -> tuple[WriteBatch, int, bool]:
                 break
         else:
             del starts[name]
-    ledger = Ledger(sealed=old.sealed, tallies=dict(sorted(tallies.items())))
+    tallies = dict(sorted(tallies.items()))
+    ledger = Ledger(sealed=old.sealed, tallies=tallies, value_bytes=value_bytes)
     if starts:
-        ledger = replace(old, tallies=ledger.tallies, unconverted=starts)
+        ledger = replace(old, tallies=tallies, value_bytes=value_bytes, unconverted=starts)
     state = replace(read_state(view), format=FORMAT, ledger=ledger)
     batch.put(META, STATE_KEY, encode_state(state))
     return batch, rows, not starts

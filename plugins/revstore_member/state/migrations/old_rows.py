@@ -16,7 +16,7 @@ from revstore.proto.varint import read_varint
 from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.checks import scrub
 from revstore_member.state.mvcc.checks.checked_view import CheckedView
-from revstore_member.state.mvcc.checks.checksums import Ledger
+from revstore_member.state.mvcc.checks.checksums import SIZED_KEYSPACES, Ledger
 from revstore_member.state.mvcc.rows.changes import decode_change
 from revstore_member.state.mvcc.rows.meta_row import (
     FORMAT,
@@ -72,7 +72,9 @@ def read_any_ledger(snapshot: Snapshot, sealed: bool = True) -> Ledger:
         return read_ledger(snapshot, sealed)
     row = snapshot.get(tables.META, STATE_KEY) or b"{}"
     return msgspec.json.decode(row, type=_MetaRow).ledger or PartialLedger(
-        sealed=sealed, unconverted=dict.fromkeys(tables.ROW_KEYSPACES, b"")
+        sealed=sealed,
+        value_bytes=dict.fromkeys(SIZED_KEYSPACES, 0),
+        unconverted=dict.fromkeys(tables.ROW_KEYSPACES, b""),
     )
 
 

@@ -12,7 +12,8 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import filterfalse
 from operator import itemgetter
 from pathlib import Path
@@ -37,12 +38,15 @@ from revstore_member.state.mvcc.bulk.batches import find_checksums
 from revstore_member.state.mvcc.checks.checked_view import CheckedView, handle_error
 from revstore_member.state.mvcc.checks.checksums import (
     EMPTY,
+    SIZED_KEYSPACES,
     Ledger,
     Tally,
     checksums,
     seal,
+    size_of_values,
 )
 from revstore_member.state.mvcc.checks.key_filter import KeyFilter
+from revstore_member.state.mvcc.checks.value_sizes import count_value_bytes
 from revstore_member.state.mvcc.rows.meta_row import (
     FORMAT,
     STATE_KEY,
@@ -74,6 +78,8 @@ class Delta:
         """The checksums of ``added_keys``."""
         self.removed_keys: list[bytes] = []
         self.removed: list[int] = []
+        self.value_bytes = 0
+        """The growth of the values' size; only known for ``SIZED_KEYSPACES``."""
 
     def created_or_deleted(self) -> Iterator[Sequence[bytes]]:
         """Yield, in chunks, the keys that are not simply overwritten."""
@@ -112,6 +118,8 @@ class CheckedBackend(Backend):
         self._key_filter = KeyFilter()
         self._unfinished: Ledger | None = None
         """The ledger while the contents are being replaced."""
+        self._counted_bytes: dict[str, int] = {}
+        """Stands in for the ledger's ``value_bytes`` until a batch has stored them."""
 
     def report(self, error: CorruptionError) -> None:
         """Record damage, and pass the first on."""
@@ -135,8 +143,18 @@ class CheckedBackend(Backend):
         except Exception as exc:
             handle_error(exc, self.report)
             raise
+        if not ledger.value_bytes:
+            ledger = replace(ledger, value_bytes=self._counted_bytes)
         known = key_filter if key_filter is self._key_filter else None
         return CheckedView(view, ledger, self.report, self._audited, known)
+
+    def complete_ledger(self, on_batch: Callable[[], None]) -> None:
+        """Count the values' size, if the ledger lacks it. That reads all values."""
+        # Damage must not keep the member from starting; the scrub will report it.
+        with self.lock, self.engine.snapshot() as view, suppress(CorruptionError):
+            ledger = read_ledger(view)
+            if not ledger.value_bytes:
+                self._counted_bytes = count_value_bytes(view, ledger.sealed, on_batch)
 
     # ----- writing
 
@@ -150,7 +168,7 @@ class CheckedBackend(Backend):
         batch = WriteBatch()
         batch.delete_range(META, b"", None)
         with self.lock:
-            self._unfinished = Ledger(sealed=not self.capabilities.checksums)
+            self._unfinished = Ledger.of_empty_store(not self.capabilities.checksums)
             self.engine.write(batch, durability)
 
     def write(
@@ -186,11 +204,12 @@ class CheckedBackend(Backend):
         self,
         parts: Sequence[SortedRows],
         tallies: Mapping[str, Tally],
+        value_bytes: Mapping[str, int],
         durability: Durability,
     ) -> None:
         """Write new rows that already have their stored form, while ``replacing``.
 
-        ``tallies`` describe all rows after the write; see ``refill``.
+        ``tallies`` and ``value_bytes`` describe all rows after the write; see ``refill``.
         """
         with self.lock:
             assert self._unfinished is not None
@@ -200,7 +219,9 @@ class CheckedBackend(Backend):
                 handle_error(exc, self.report)
                 raise
             self._key_filter = KeyFilter()  # It lacks the new keys.
-            self._unfinished = ledger = replace(self._unfinished, tallies=dict(tallies))
+            self._unfinished = ledger = replace(
+                self._unfinished, tallies=dict(tallies), value_bytes=dict(value_bytes)
+            )
             for follower in self.followers:
                 for part in parts:
                     stored = part.pairs()
@@ -295,11 +316,15 @@ class _Staged:
         """Return the ledger after the batch."""
         old = self._view.ledger
         tallies = dict(old.tallies)
+        value_bytes = dict(old.value_bytes)
         for name, delta in self.deltas.items():
             tally = EMPTY if delta.cleared else old.tally(name)
             tallies[name] = tally.plus(delta.added, delta.removed)
+            if name in value_bytes:
+                kept_bytes = 0 if delta.cleared else value_bytes[name]
+                value_bytes[name] = kept_bytes + delta.value_bytes
         tallies = {name: t for name, t in sorted(tallies.items()) if t != EMPTY}
-        return replace(old, tallies=tallies)
+        return replace(old, tallies=tallies, value_bytes=value_bytes)
 
     def add(
         self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
@@ -324,6 +349,8 @@ class _Staged:
         sums, sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
         delta.added_keys += map(_get_key, paced(puts))
         delta.added += sums
+        if name in SIZED_KEYSPACES:
+            delta.value_bytes += size_of_values(puts)
         staged.puts += sealed
 
     def normalize(self, name: str, changes: KeyspaceBatch) -> KeyspaceBatch:
@@ -354,10 +381,11 @@ class _Staged:
         if known:
             old = [(key, row) for key in keys if (row := known.get(key)) is not None]
             keys = list(filterfalse(known.__contains__, keys))
-        stored_keys, stored_checksums = find_checksums(self._view, name, keys)
+        stored_keys, stored_checksums, size = find_checksums(self._view, name, keys)
         delta = self.deltas[name]
         delta.removed_keys += [*map(_get_key, old), *stored_keys]
         delta.removed += checksums(name, old) + stored_checksums
+        delta.value_bytes -= size_of_values(old) + size
 
     def free(self) -> None:
         """Free a large batch in chunks, because requests wait for the GIL."""

@@ -27,6 +27,7 @@ from revstore_member.state.mvcc.checks.checksums import (
     checksums,
     mask_of,
     seed_of,
+    size_of_values,
 )
 from revstore_member.state.mvcc.checks.findings import tally_finding
 from revstore_member.state.mvcc.tables import META
@@ -194,19 +195,23 @@ def add_to_tally(tally: Tally, keyspace: str, batch: RowBatch) -> Tally:
 
 def find_checksums(
     view: CheckedView, keyspace: str, keys: Sequence[bytes]
-) -> tuple[Sequence[bytes], list[int]]:
-    """Return those keys that have a row, and the rows' checksums. Raises: StorageError.
+) -> tuple[Sequence[bytes], list[int], int]:
+    """Return those keys that have a row, the rows' checksums, and their values' size.
+
+    Raises: StorageError.
 
     Kernel: ``checks_kernel.find_checksums`` (tests/system/kernels/compare_history.py).
     """
     present: list[bytes] = []
     sums: list[int] = []
+    size = 0
     if CHECKS.code is not None and view.has_trees and keys:
         find = partial(CHECKS.code.find_checksums, Column.of(keys))
         if found := view.read_trees([keyspace], CHECKS, find):
             codes = array("q", found).tolist()
+            size = codes.pop()
             if min(codes) >= 0:
-                return keys, codes
+                return keys, codes, size
             present = [key for key, code in zip(keys, codes, strict=True) if code >= 0]
             sums = [code for code in codes if code >= 0]
             keys = list(compress(keys, map(_UNCONFIRMED.__eq__, codes)))
@@ -215,7 +220,8 @@ def find_checksums(
         pairs = [(key, row) for key, row in stored if row is not None]
         present += [key for key, _ in pairs]
         sums += checksums(keyspace, pairs)
-    return present, sums
+        size += size_of_values(pairs)
+    return present, sums, size
 
 
 class KeyspaceReader:

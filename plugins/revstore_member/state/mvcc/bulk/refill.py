@@ -23,6 +23,7 @@ from revstore_member.state.mvcc.checked import checked
 from revstore_member.state.mvcc.checks.checksums import (
     CHECKSUM_BYTES,
     EMPTY,
+    SIZED_KEYSPACES,
     Tally,
     checksums,
     encode_checksum,
@@ -56,6 +57,7 @@ class Refill:
         self._parts: list[_StoredRows] = []
         self._batch_bytes = 0
         self._tallies: dict[str, Tally] = {}
+        self._value_bytes = dict.fromkeys(SIZED_KEYSPACES, 0)
         self._floors: dict[str, bytes] = {}
         """By keyspace, the lowest key that may come next."""
 
@@ -85,6 +87,8 @@ class Refill:
         self._tallies[keyspace] = Tally(
             old.rows + len(rows), old.checksum_sum + part.checksum_sum
         )
+        if keyspace in SIZED_KEYSPACES:
+            self._value_bytes[keyspace] += len(rows.values.data)
         self._parts.append(part)
         self._batch_bytes += rows.size_bytes + _ROW_OVERHEAD_BYTES * len(rows)
         return self._batch_bytes >= BATCH_BYTES and self.flush()
@@ -93,7 +97,9 @@ class Refill:
         """Write the rows that are still in memory; return False if there are none."""
         if not self._parts:
             return False
-        self.backend.append(self._parts, self._tallies, self._ordered)
+        self.backend.append(
+            self._parts, self._tallies, self._value_bytes, self._ordered
+        )
         self._parts = []
         self._batch_bytes = 0
         return True

@@ -277,9 +277,9 @@ cdef inline bint is_full(const Batch* batch) noexcept nogil:
 
 
 def find_checksums(column, list seeds, data, list trees):
-    """Verify the rows with these keys, and return their checksums.
+    """Verify the rows with these keys; return their checksums, then their values' size.
 
-    They are native 64-bit integers; a missing key has ``ABSENT`` or ``UNCONFIRMED``.
+    All are native 64-bit integers; a missing key has ``ABSENT`` or ``UNCONFIRMED``.
 
     Python: ``batches.find_checksums``.
     """
@@ -290,22 +290,26 @@ def find_checksums(column, list seeds, data, list trees):
     cdef size_t first = 0
     cdef Writer writer
     cdef Py_buffer view
-    checksums = blank(RESULT_BYTES * keys.count, &writer)
+    cdef uint64_t value_bytes = 0
+    checksums = blank(RESULT_BYTES * (keys.count + 1), &writer)
     cdef Span file = borrow(data, &view)
     with nogil:
         while first < keys.count and outcome == FOUND:
-            outcome = put_checksums(&writer, tree, file, &keys, first, seed)
+            outcome = put_checksums(
+                &writer, &value_bytes, tree, file, &keys, first, seed
+            )
             first += FIND_KEYS_MAX
     PyBuffer_Release(&view)
     if outcome != FOUND:
         return reason_of(outcome)
+    put_little_endian(&writer, value_bytes, RESULT_BYTES)
     finish(&writer)
     return checksums
 
 
 cdef Outcome put_checksums(
-    Writer* writer, TreeCalls* tree, Span file, const Items* column, size_t first,
-    uint32_t seed,
+    Writer* writer, uint64_t* value_bytes, TreeCalls* tree, Span file,
+    const Items* column, size_t first, uint32_t seed,
 ) noexcept nogil:
     cdef Span keys[FIND_KEYS_MAX]
     cdef Span values[FIND_KEYS_MAX]
@@ -325,6 +329,7 @@ cdef Outcome put_checksums(
             checksum = <uint64_t>(ABSENT if is_proven else UNCONFIRMED)
         elif is_intact(Row(keys[index], value), seed):
             checksum = little_endian(value, value.size - CHECKSUM_BYTES, CHECKSUM_BYTES)
+            value_bytes[0] += value.size - CHECKSUM_BYTES
         else:
             return DOUBT
         put_little_endian(writer, checksum, RESULT_BYTES)

@@ -20,7 +20,7 @@ from google_crc32c import extend
 from revstore.common.gil import paced
 from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
-from revstore_member.state.mvcc.tables import META
+from revstore_member.state.mvcc.tables import CURRENT, META, REPLACED
 
 if TYPE_CHECKING:
     from revstore_member.state.mvcc.writes import flush_kernel
@@ -32,6 +32,8 @@ _CHECKSUM = Struct("<I")
 encode_checksum = _CHECKSUM.pack
 unseal = itemgetter(slice(None, -CHECKSUM_BYTES))
 """Remove the checksum from a sealed value."""
+SIZED_KEYSPACES = (CURRENT, REPLACED)
+"""Together, they hold each version of each key once."""
 
 
 class Tally(NamedTuple):
@@ -57,6 +59,15 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
     sealed: bool
     """True if values end with a checksum; False if the engine has its own."""
     tallies: dict[str, Tally] = {}
+    value_bytes: dict[str, int] = {}
+    """The size of the values in each of ``SIZED_KEYSPACES``, without checksums.
+
+    Empty if unknown, because a writer that does not maintain this field drops it.
+    """
+
+    @staticmethod
+    def of_empty_store(sealed: bool) -> Ledger:
+        return Ledger(sealed=sealed, value_bytes=dict.fromkeys(SIZED_KEYSPACES, 0))
 
     @property
     def rows_total(self) -> int:
@@ -104,6 +115,10 @@ def mask_of(keyspace: str) -> int:
 def seed_of(keyspace: str) -> int:
     """Return a keyspace's seed, which makes its rows invalid in any other keyspace."""
     return int(extend(0, encode_checksum(mask_of(keyspace))))
+
+
+def size_of_values(pairs: Sequence[Pair]) -> int:
+    return sum(map(len, map(itemgetter(1), paced(pairs))))
 
 
 def checksums(keyspace: str, pairs: Sequence[Pair]) -> list[int]:

@@ -149,7 +149,9 @@ def read_ledger(snapshot: Snapshot, sealed: bool = True) -> Ledger:
             f"the store has rows in data format {version} instead of {FORMAT}: start a"
             " server on it, or open it as a library, to convert it"
         )
-    return Ledger(sealed=sealed) if ledger is msgspec.UNSET else ledger
+    if ledger is not msgspec.UNSET:
+        return ledger
+    return Ledger.of_empty_store(sealed)
 
 
 def _examine(snapshot: Snapshot) -> tuple[int, Ledger | msgspec.UnsetType]:
