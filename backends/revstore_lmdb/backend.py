@@ -412,7 +412,7 @@ class LmdbBackend(Backend):
         path.mkdir()
         try:
             with self._reading_whole_file():
-                self._env.copy(str(path), compact=True, txn=views[0].txn)
+                self._env.copy(str(path / DATA_FILE), compact=True, txn=views[0].txn)
         except BaseException:
             # Do not leave a partial copy on a full disk.
             shutil.rmtree(path, ignore_errors=True)

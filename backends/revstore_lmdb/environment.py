@@ -13,18 +13,17 @@ import lmdb
 import msgspec
 
 from revstore.errors import StorageError
-from revstore.interfaces.plugin_tools import damaged, free_in_background, reserve
+from revstore.interfaces.plugin_tools import damaged, free_in_background
 from revstore_lmdb.declarations import LmdbOptions
 from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.padding import database_names, padding_of
 from revstore_lmdb.page_map import PageMap
+from revstore_lmdb.reader_table import reader_table
 
 ENGINES = {"0.9": 0, "1.0": 1}
 """Maps LMDB versions to py-lmdb's ``lib_version``."""
 MAP_BYTES_MIN = 1 << 20
-ENGINE_LOCK_FILE = "lock.mdb"
-_READER_BYTES = 64
 _IMPORTER_PID = os.getpid()
 SPARE_READERS = 16
 """Reader slots beyond ``readers_max``, for statistics, writes and closing views."""
@@ -85,17 +84,26 @@ def open_environment(
 ) -> lmdb.Environment:
     """Open an environment with the largest map up to ``map_bytes`` that fits."""
     readers = options.readers_max + SPARE_READERS
-    # LMDB would create a sparse file, and get SIGBUS from its map on a full disk.
     try:
-        with (directory / ENGINE_LOCK_FILE).open("wb") as file:
-            reserve(file.fileno(), _READER_BYTES * (readers + 2))
+        with reader_table(directory, readers):
+            return _open_largest(directory, map_bytes, options, readers, names)
     except OSError as exc:
         raise storage_error(directory, "cannot be opened", exc) from exc
+
+
+def _open_largest(
+    directory: Path,
+    map_bytes: int,
+    options: LmdbOptions,
+    readers: int,
+    names: Sequence[str],
+) -> lmdb.Environment:
     may_be_inherited = os.getpid() != _IMPORTER_PID
     while True:
         try:
-            env = lmdb.open(
-                str(directory),
+            return lmdb.open(
+                str(directory / DATA_FILE),
+                subdir=False,
                 map_size=map_bytes,
                 max_dbs=2 * len(names),
                 max_readers=readers,
@@ -113,11 +121,6 @@ def open_environment(
             if not _is_out_of_memory(exc) or map_bytes <= MAP_BYTES_MIN:
                 raise
             map_bytes = max(map_bytes // 4, MAP_BYTES_MIN)
-        else:
-            # No other process may use the reader table. Without a name, it cannot be
-            # overwritten or truncated while it is mapped.
-            (directory / ENGINE_LOCK_FILE).unlink(missing_ok=True)
-            return env
 
 
 def unmap(pages: PageMap | None, call: Callable[[], None]) -> None:

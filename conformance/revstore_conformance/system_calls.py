@@ -251,6 +251,8 @@ class Replay:
         """The most recent calls that changed the disk, for failure reports."""
         self._root = root
         self._open: dict[int, _OpenFile] = {}
+        self._links: set[Path] = set()
+        """Symbolic links to files under /proc, which are not on the disk."""
         for directory in reversed([root, *root.parents]):
             self.files.make_dir(directory)
             self.files.fsync_dir(directory.parent)
@@ -272,7 +274,12 @@ class Replay:
             paths = self._resolve(call)
             if call.name == "openat":
                 self._open.pop(call.result, None)
-            if any(path.is_relative_to(self._root) for path in paths):
+            if call.name == "symlink" and paths[0].is_relative_to("/proc"):
+                self._links.add(paths[1])
+            elif self._links.intersection(paths):
+                if call.name.startswith("unlink"):
+                    self._links.difference_update(paths)
+            elif any(path.is_relative_to(self._root) for path in paths):
                 self._apply_to_paths(call, paths)
 
     def _resolve(self, call: Call) -> list[Path]:

@@ -141,6 +141,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore.common.suggest": "did_you_mean",
         "revstore.common.terminal": "escape unescape",
         "revstore.common.text_files": "detect_encoding lookalike_hint read_text",
+        "revstore.common.unix_paths": "short_path socket_name",
         "revstore.common.url_secrets": "SplitUrl split_url",
         "revstore.common.urls": "UNIX_SCHEMES socket_path",
         "revstore.common.witness": """

@@ -35,7 +35,7 @@ from revstore_grpcio.tls import client_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
-from revstore_net.unix_paths import short_path
+from revstore.interfaces.plugin_tools import short_path
 from revstore_net.watched_files import WatchedFiles
 
 CONNECT_TIMEOUT_S = 5.0

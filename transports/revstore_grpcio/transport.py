@@ -38,7 +38,7 @@ from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
 from revstore_net.link import HANDSHAKE_TIMEOUT_S
 from revstore_net.listen import check_unix_socket_unused, client_addresses
-from revstore_net.unix_paths import short_path
+from revstore.interfaces.plugin_tools import short_path
 from revstore_net.unread_responses import Backlog
 from revstore_net.watched_files import Poller
 

@@ -15,7 +15,7 @@ from revstore.interfaces.plugin_tools import (
 )
 from revstore_net.addresses import Address, host_port
 from revstore_net.name_and_crl_checks import Certificate
-from revstore_net.unix_paths import socket_name
+from revstore.interfaces.plugin_tools import socket_name
 
 if TYPE_CHECKING:
     from revstore_net.tls import FileContext

@@ -9,7 +9,7 @@ from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import BlockingLink, NotSent
 from revstore_net import deadlines
 from revstore_net.errors import ProtocolError
-from revstore_net.unix_paths import socket_name
+from revstore.interfaces.plugin_tools import socket_name
 from revstore_tcp.framing import (
     MAGIC,
     Assembler,

@@ -13,6 +13,7 @@ from revstore.common.platform import try_lock
 
 SHARED_SCHEME = "shared://"
 SOCKET_NAME = "revstore.socket"
+STAMPS_SOCKET_NAME = "stamps.socket"
 TRANSPORT = "tcp"
 """The plugin whose protocol the Unix socket speaks."""
 
@@ -46,8 +47,8 @@ class SharedFiles:
         self.log = self.folder / "owner.log"
         """The owner process's warnings and errors."""
         self.leases = self.folder / "leases"
-        self.stamps = self.folder / "stamps"
-        """Shared memory, in which the owner shows which keys have changed."""
+        self.stamps = self.folder / STAMPS_SOCKET_NAME
+        """Hands out the memory in which the owner shows which keys have changed."""
         self.reopened = self.folder / "reopened"
         """Exists from the first process's arrival until an owner serves the store."""
         self.socket = self.folder / SOCKET_NAME

@@ -10,8 +10,7 @@ closing. As on a journaling file system, directory entries persist in order and 
 append leaves a prefix of the data. RocksDB relies on that for its manifest; our WAL
 does not (``test_power_cut`` tears it sector by sector).
 
-Not covered: mmap writes (only LMDB's lock file, which holds no data), and disks that
-lie about syncs.
+Not covered: disks that lie about syncs. No file on the disk is written through a map.
 """
 
 from __future__ import annotations

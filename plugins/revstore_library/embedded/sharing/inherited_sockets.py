@@ -8,9 +8,10 @@ from __future__ import annotations
 import ctypes
 import os
 
-from revstore_library.client.shared_files import SOCKET_NAME
+from revstore_library.client.shared_files import SOCKET_NAME, STAMPS_SOCKET_NAME
 
 ADDRESS_BYTES = 128
+_ENDINGS = [f"/{name}\0".encode() for name in (SOCKET_NAME, STAMPS_SOCKET_NAME)]
 
 _libc = ctypes.CDLL(None)
 # Python's socket objects would change the blocking mode, which the parent shares.
@@ -35,6 +36,6 @@ def _is_ours(descriptor: int) -> bool:
     for get_name in _GET_NAMES:
         address = ctypes.create_string_buffer(ADDRESS_BYTES)
         get_name(descriptor, address, ctypes.byref(ctypes.c_uint32(ADDRESS_BYTES)))
-        if f"/{SOCKET_NAME}\0".encode() in address.raw:
+        if any(ending in address.raw for ending in _ENDINGS):
             return True
     return False

@@ -19,6 +19,7 @@ import msgspec
 
 from revstore.common.native import monotonic
 from revstore_library.client.shared_files import SharedFiles
+from revstore_library.embedded.sharing.memory_handout import FileRequest
 from revstore_library.embedded.sharing.stamps import WITHDRAWN, StampReader, find_slot
 from revstore_library.store.values import KeyValue
 
@@ -56,6 +57,7 @@ class LocalCopy:
 
     def __init__(self, files: SharedFiles) -> None:
         self._files = files
+        self._request = FileRequest(files.stamps)
         self._pairs: _Pairs | None = None
         self._confirmed_at = -inf
         """The start of the last read that the owner has answered."""
@@ -108,13 +110,19 @@ class LocalCopy:
 
     # ----- the store's thread
 
-    def follow_owner(self) -> None:
-        """Start over if the owner has changed. Until then, ``get`` finds nothing."""
+    def follow_owner(self, timeout_s: float = 0.0) -> None:
+        """Start over if the owner has changed. Until then, ``get`` finds nothing.
+
+        If its stamps take longer than ``timeout_s`` to arrive, a later call takes them.
+        """
         if self._pairs is not None and self._pairs.reader.is_current():
             return
-        self.close()
+        self._drop_pairs()
         with suppress(OSError):  # The owner does not publish, or not yet.
-            reader = StampReader(self._files)
+            if (file := self._request.receive(timeout_s)) is None:
+                return
+            with file:
+                reader = StampReader(file, self._files)
             if reader.is_current():
                 self._pairs = _Pairs(reader)
             else:
@@ -122,6 +130,10 @@ class LocalCopy:
 
     def close(self) -> None:
         """Release the pairs and the files. Idempotent."""
+        self._request.close()
+        self._drop_pairs()
+
+    def _drop_pairs(self) -> None:
         pairs, self._pairs = self._pairs, None
         if pairs is not None:
             pairs.reader.close()

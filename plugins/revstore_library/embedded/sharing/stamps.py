@@ -1,7 +1,7 @@
 """The shared memory in which an owner shows which keys have changed.
 
 A key's hash selects a *slot*, whose *stamp* is the revision of the last change to any of
-its keys. The file holds the stamps, and then the owner's *signature*.
+its keys. A file in memory holds the stamps, and then the owner's *signature*.
 
 Invariants:
 
@@ -17,12 +17,13 @@ from __future__ import annotations
 import mmap
 import os
 from array import array
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import islice
-from typing import Final
+from typing import BinaryIO, Final
 from zlib import crc32
 
 from revstore_library.client.shared_files import SharedFiles
+from revstore_library.embedded.sharing.memory_handout import Handout, open_memory_file
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.startup.datadir import LOCK
 
@@ -46,15 +47,16 @@ class StampWriter:
     def __init__(self, replica: Replica, files: SharedFiles) -> None:
         """Raises: OSError."""
         self._replica = replica
-        self._files = files
         self.revision = replica.store.revision
         """All changes up to this one have been published."""
-        files.stamps.unlink(missing_ok=True)
-        with files.stamps.open("x+b") as file:
-            # On a full disk, a store into a hole of the file would end the process.
-            file.write(bytes(STAMPS_BYTES) + _sign_lock_file(files))
-            file.flush()
-            self._stamps = _map_stamps(file.fileno(), mmap.ACCESS_WRITE)
+        with ExitStack() as on_error:
+            self._file = on_error.enter_context(open_memory_file(files.folder))
+            # If the file is on a full disk after all, a store into a hole would fault.
+            self._file.write(bytes(STAMPS_BYTES) + _sign_lock_file(files))
+            self._file.flush()
+            self._stamps = _map_stamps(self._file.fileno(), mmap.ACCESS_WRITE)
+            self._handout = Handout(files.stamps, self._file)
+            on_error.pop_all()
         replica.events.entries_applied.add(self._publish)
 
     def _publish(self) -> None:
@@ -83,21 +85,20 @@ class StampWriter:
         self._replica.events.entries_applied.discard(self._publish)
         self._stamp_all(WITHDRAWN)
         self._stamps.release()
-        with suppress(OSError):
-            self._files.stamps.unlink()
+        self._handout.close()
+        self._file.close()
 
 
 class StampReader:
     """One owner's stamps. Any thread may read them, even after ``close``."""
 
-    def __init__(self, files: SharedFiles) -> None:
-        """Raises: OSError, also if no owner has published any."""
-        with files.stamps.open("rb") as file:
-            file.seek(STAMPS_BYTES)
-            self._signature = file.read()
-            if not self._signature.endswith(b"."):
-                raise OSError(f"{files.stamps} is incomplete")
-            self.stamps = _map_stamps(file.fileno(), mmap.ACCESS_READ)
+    def __init__(self, file: BinaryIO, files: SharedFiles) -> None:
+        """``file`` is from the owner, and may be closed afterwards. Raises: OSError."""
+        handle = file.fileno()
+        # All processes share the file's position, so it is not used.
+        signature_bytes = os.fstat(handle).st_size - STAMPS_BYTES
+        self._signature = os.pread(handle, signature_bytes, STAMPS_BYTES)
+        self.stamps = _map_stamps(handle, mmap.ACCESS_READ)
         self._lock_path = files.directory / LOCK
         self._lock_file = os.open(self._lock_path, os.O_RDONLY)
 

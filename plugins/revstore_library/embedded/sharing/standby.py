@@ -189,7 +189,8 @@ class StandbyShell(EmbeddedShell):
     def _try_attach(self, opening: Promise, deadline: float) -> None:
         """Finish opening if another process serves the store."""
         if self._owner_answers():
-            self.local_copy.follow_owner()  # It may have started only just now.
+            # It may have started only just now.
+            self.local_copy.follow_owner(PROBE_TIMEOUT_S)
             self._opening = None
             opening.finish(None)
             return

@@ -15,7 +15,7 @@ from revstore.cli.main import main
 from revstore.plugin.listeners import listener_flags
 from revstore_library.embedded.options import OpenOptions
 from revstore_library.embedded.settings import TUNABLE
-from revstore_net import unix_paths
+from revstore.common import unix_paths
 from revstore_tcp.blocking import TcpBlockingLink
 from tests.plugins.library.sharing.opening import shared
 from tests.support.process import wait_for
