@@ -229,7 +229,7 @@ def test_readers_after_failed_resize(
 
     def fail(target: Any, *_: object, **__: object) -> None:
         if failure == "disk":
-            Path(target, "data.mdb").touch()  # Leave a partial copy behind.
+            Path(target).touch()  # Leave a partial copy behind.
         elif failure == "map":
             env.close()  # LMDB does this when set_mapsize fails.
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

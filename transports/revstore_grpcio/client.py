@@ -29,13 +29,12 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
-from revstore.interfaces.plugin_tools import native, socket_path
+from revstore.interfaces.plugin_tools import native, short_path, socket_path
 from revstore_grpcio.declarations import CAPABILITIES
 from revstore_grpcio.tls import client_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
-from revstore.interfaces.plugin_tools import short_path
 from revstore_net.watched_files import WatchedFiles
 
 CONNECT_TIMEOUT_S = 5.0

@@ -17,7 +17,7 @@ import grpc.aio
 
 from revstore.errors import STOPPED, ApiError, Code, ConfigError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions
-from revstore.interfaces.plugin_tools import get_logger, open_file_limit
+from revstore.interfaces.plugin_tools import get_logger, open_file_limit, short_path
 from revstore.interfaces.transport import (
     ClientServer,
     Method,
@@ -38,7 +38,6 @@ from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
 from revstore_net.link import HANDSHAKE_TIMEOUT_S
 from revstore_net.listen import check_unix_socket_unused, client_addresses
-from revstore.interfaces.plugin_tools import short_path
 from revstore_net.unread_responses import Backlog
 from revstore_net.watched_files import Poller
 

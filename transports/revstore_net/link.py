@@ -12,10 +12,10 @@ from revstore.interfaces.plugin_tools import (
     get_logger,
     lookup,
     normalize_ip,
+    socket_name,
 )
 from revstore_net.addresses import Address, host_port
 from revstore_net.name_and_crl_checks import Certificate
-from revstore.interfaces.plugin_tools import socket_name
 
 if TYPE_CHECKING:
     from revstore_net.tls import FileContext

@@ -20,12 +20,11 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerOptions
-from revstore.interfaces.plugin_tools import get_logger, open_file_limit
+from revstore.interfaces.plugin_tools import get_logger, open_file_limit, socket_name
 from revstore.interfaces.transport import ServeOptions, TlsOptions
 from revstore_net.addresses import Address, ParseUrl, host_port, numeric_host
 from revstore_net.idle_connections import idle_connections
 from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S, source_host
-from revstore.interfaces.plugin_tools import socket_name
 
 if TYPE_CHECKING:
     from revstore_net.tls import FileContext

@@ -7,9 +7,9 @@ from collections import deque
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import BlockingLink, NotSent
+from revstore.interfaces.plugin_tools import socket_name
 from revstore_net import deadlines
 from revstore_net.errors import ProtocolError
-from revstore.interfaces.plugin_tools import socket_name
 from revstore_tcp.framing import (
     MAGIC,
     Assembler,

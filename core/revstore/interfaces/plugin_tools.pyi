@@ -46,6 +46,7 @@ from revstore.common.steps import advance
 from revstore.common.suggest import did_you_mean
 from revstore.common.terminal import escape, unescape
 from revstore.common.text_files import detect_encoding, lookalike_hint, read_text
+from revstore.common.unix_paths import short_path, socket_name
 from revstore.common.url_secrets import SplitUrl, split_url
 from revstore.common.urls import UNIX_SCHEMES, socket_path
 from revstore.common.witness import (
@@ -114,6 +115,8 @@ __all__ = [
     "resolve_all",
     "reverse_lookup",
     "run_detached",
+    "short_path",
+    "socket_name",
     "socket_path",
     "split_url",
     "sync_directory",

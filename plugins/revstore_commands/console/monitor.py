@@ -37,6 +37,7 @@ GAUGES = {
     "keys": "etcd_debugging_mvcc_keys_total",
     "watchers": "etcd_debugging_mvcc_watcher_total",
     "slow_watchers": "etcd_debugging_mvcc_slow_watcher_total",
+    "quota_used": "revstore_quota_used_bytes",
     "damaged": "revstore_damaged",
     "stalled": "revstore_storage_stalled",
     "scrub_progress": "revstore_scrub_progress_ratio",

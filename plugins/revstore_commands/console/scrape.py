@@ -16,6 +16,7 @@ WANTED = (
     "revstore_archive_",
     "revstore_build_info",
     "revstore_damaged",
+    "revstore_quota_used_bytes",
     "revstore_scrub_",
     "revstore_storage_stalled",
     "etcd_debugging_mvcc_keys_total",

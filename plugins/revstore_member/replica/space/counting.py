@@ -13,7 +13,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from revstore.interfaces.backend import BackendCapabilities, BackendStats
+from revstore.interfaces.backend import Backend, BackendCapabilities, BackendStats
+from revstore_member.state.mvcc.checked import checked
 from revstore_member.state.mvcc.checks.checksums import Ledger
 from revstore_member.state.mvcc.tables import CHANGES, CURRENT, LEASE, REPLACED
 
@@ -64,3 +65,9 @@ def counted_bytes(
         return in_use_bytes
     least_bytes = in_use_bytes // IN_USE_QUOTAS_MAX
     return min(max(measure_data(ledger).total_bytes, least_bytes), in_use_bytes)
+
+
+def count_backend(backend: Backend) -> int:
+    """Return ``counted_bytes`` for a backend without a member. Raises: StorageError."""
+    with checked(backend).snapshot() as view:
+        return counted_bytes(backend.capabilities, backend.stats(), view.ledger)

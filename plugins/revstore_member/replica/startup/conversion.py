@@ -24,6 +24,7 @@ from revstore_member.replica.damage.repair_files import RepairFiles, check_in_pl
 from revstore_member.replica.damage.scrubber import verify_rows
 from revstore_member.replica.external.cache import is_cache
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.space.counting import count_backend
 from revstore_member.replica.startup.checks import read_applied_index
 from revstore_member.replica.startup.datadir import MEMBER, manifest_backend
 from revstore_member.replica.startup.stopped_member import (
@@ -187,8 +188,8 @@ class _Conversion:
 
     def _check_quota(self, target: Backend) -> None:
         """One member above its quota would make the whole cluster read-only."""
-        old_bytes = self._source.backend.stats().size_in_use_bytes
-        new_bytes = target.stats().size_in_use_bytes
+        old_bytes = count_backend(self._source.backend)
+        new_bytes = count_backend(target)
         if 0 < self._settings.quota_bytes < new_bytes and old_bytes < new_bytes:
             raise ConfigError(
                 f"the data takes {new_bytes:,} bytes in backend {self._name!r}, which "

@@ -88,7 +88,9 @@ def _next_batch(view: CheckedView) -> tuple[WriteBatch, int, bool]:
     tallies = dict(sorted(tallies.items()))
     ledger = Ledger(sealed=old.sealed, tallies=tallies, value_bytes=value_bytes)
     if starts:
-        ledger = replace(old, tallies=tallies, value_bytes=value_bytes, unconverted=starts)
+        ledger = replace(
+            old, tallies=tallies, value_bytes=value_bytes, unconverted=starts
+        )
     state = replace(read_state(view), format=FORMAT, ledger=ledger)
     batch.put(META, STATE_KEY, encode_state(state))
     return batch, rows, not starts

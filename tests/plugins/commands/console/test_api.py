@@ -123,6 +123,7 @@ async def test_cluster(target):
         [member] = state["members"]
         assert (member["role"], member["lag"]) == ("leader", 0)
         assert 0 <= member["size"] < member["quota"]
+        assert (member["quota_used"] is None) == is_etcd
         if is_etcd:
             assert member["build"] is member["scrub_progress"] is None
             assert await api.error("activity", 200) == "unsupported"

@@ -208,7 +208,7 @@ def test_memory_is_bounded(owner, tmp_path, monkeypatch, size):
     """Small pairs count with their overhead, and a large one is not kept."""
     monkeypatch.setattr(local_copy, "COPY_BYTES_MAX", limit := 100_000)
     copy = LocalCopy(SharedFiles(tmp_path))
-    copy.follow_owner()
+    copy.follow_owner(timeout_s=60)
     tracemalloc.start()
     try:
         for number in range(1 << 40, (1 << 40) + 1000):
@@ -292,7 +292,7 @@ def test_successor_that_does_not_publish(tmp_path, monkeypatch, end, is_shared):
         assert store.get("key") is copied(store)
         shell = store._connection.shell
         shell._try_lock = lambda: False
-        shell.local_copy.follow_owner = lambda: None
+        shell.local_copy.follow_owner = lambda *_: None
         monkeypatch.setattr(OwnerService, "_publish_stamps", lambda self: None)
         end(first)
         with revstore.open(tmp_path, shared=is_shared, timeout_s=60) as second:

@@ -12,10 +12,10 @@ import pytest
 import revstore
 from revstore import errors
 from revstore.cli.main import main
+from revstore.common import unix_paths
 from revstore.plugin.listeners import listener_flags
 from revstore_library.embedded.options import OpenOptions
 from revstore_library.embedded.settings import TUNABLE
-from revstore.common import unix_paths
 from revstore_tcp.blocking import TcpBlockingLink
 from tests.plugins.library.sharing.opening import shared
 from tests.support.process import wait_for

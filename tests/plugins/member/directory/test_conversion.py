@@ -147,6 +147,16 @@ def test_copy_above_the_quota_is_discarded(tmp_path):
     check_store(tmp_path, "rocksdb", expected)
 
 
+def test_copy_is_judged_by_what_the_quota_counts(tmp_path):
+    """In LMDB, each of these values takes a whole page."""
+    with open_store(tmp_path, backend="rocksdb") as store:
+        for number in range(300):
+            store.put(f"{number}", bytes(2100))
+        expected = describe(store)
+    convert(tmp_path, "lmdb", quota_bytes=800_000).close()
+    check_store(tmp_path, "lmdb", expected)
+
+
 def test_canceled_copy_is_discarded(tmp_path):
     """A signal during the start ends the conversion at the next batch."""
     expected = create(tmp_path)

@@ -139,11 +139,14 @@ function backend({ build, version, has_metrics }) {
   return lines(has_metrics ? "bbolt" : "unknown", name(`${has_metrics ? "etcd" : "API"} ${version}`));
 }
 
-function quota({ size: bytes, size_in_use: inUse, quota: limit }) {
+function quota({ size: bytes, size_in_use: inUse, quota: limit, quota_used: used, build, has_metrics }) {
+  const files = `${size(bytes)} on disk, ${size(inUse)} in use`;
+  // revstore reports what it counts only in its metrics. etcd counts its file.
+  const counted = build ? used : has_metrics ? bytes : null;
   if (!limit) return lines(size(bytes), `${size(inUse)} in use`);
-  const tone = bytes > 0.8 * limit ? "bad" : "live";
-  const bar = meter([inUse / limit, tone], [(bytes - inUse) / limit, "history"]);
-  return lines([`${size(bytes)} of ${size(limit)}`, bar], `${percent(bytes / limit)}, ${size(inUse)} in use`);
+  if (counted === null) return lines(`quota ${size(limit)}`, files);
+  const bar = meter([counted / limit, counted > 0.8 * limit ? "bad" : "live"]);
+  return lines([`${size(counted)} of ${size(limit)} (${percent(counted / limit)})`, bar], files);
 }
 
 function revstoreOnly(cell) {
