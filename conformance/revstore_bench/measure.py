@@ -31,6 +31,7 @@ from revstore_bench.devices import Traffic
 from revstore_bench.disk_meter import DiskMeter
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
+from revstore_bench.latencies import histograms_by_kind
 from revstore_bench.operations import LEASE_S, Generator, Operation
 from revstore_bench.parts import TRANSPORT
 from revstore_bench.processes import (
@@ -331,6 +332,7 @@ def _take_sample(
         timeline.rate_steps(progress, keys / len(calls) / task.repeat),
         timeline.latency_steps(latencies, task.rate),
         timeline.histogram(latencies),
+        histograms_by_kind((operation.kind for operation in task.paced), latencies),
     )
 
 

@@ -16,6 +16,7 @@ from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.file_kinds import wrong_kind
 from revstore.common.quantities import parse_size
 from revstore.errors import UsageError
+from revstore_bench.latencies import Latency, LoadPoint, latency_by_kind
 from revstore_bench.metrics import BURSTY, OVERALL, format_metric
 from revstore_bench.timeline import QUANTILES, Timeline, pooled_quantile
 
@@ -90,6 +91,12 @@ class Result(msgspec.Struct):
     left_out: dict[str, str] = {}
     """The metrics that are not reported, each with the reason."""
     software: list[Software] = []
+    curve: list[LoadPoint] = []
+    """The latency at rising rates, which ends at saturation unless time ran out."""
+    compaction: str = ""
+    """How often the history was compacted, in words; empty if that is not recorded."""
+    checked_answers: int = 0
+    """The number of keys whose values were read back, and found to be right."""
     source: str = ""
     """The name of the file that it was loaded from."""
 
@@ -117,6 +124,10 @@ class Result(msgspec.Struct):
             pooled = pooled_quantile(self.timelines, QUANTILES[metric])
             return min(pooled, max(highest)) if pooled else self.typical(metric)
         return self.typical(metric)
+
+    def latencies(self) -> dict[str, Latency]:
+        """Return the latency at the rate ``offered``; see ``latency_by_kind``."""
+        return latency_by_kind(self.timelines)
 
     def format(self, metric: str) -> str:
         return format_metric(metric, self.overall(metric))

@@ -33,6 +33,8 @@ class Timeline(msgspec.Struct, frozen=True):
     """The highest latency of the calls that were due in each interval."""
     histogram: dict[int, int] = {}
     """The number of latencies in microseconds up to each power of ``BUCKET_RATIO``."""
+    by_kind: dict[str, dict[int, int]] = {}
+    """The histogram of each kind of call, such as "get"."""
 
 
 def rate_steps(progress: Progress, keys_per_call: float) -> Steps:
@@ -66,6 +68,11 @@ def histogram(latencies: Iterable[float]) -> dict[int, int]:
 def pooled_quantile(timelines: Sequence[Timeline], quantile: float) -> float | None:
     """Return a quantile of all rounds' latencies; None if there are too few."""
     counts = sum((Counter(each.histogram) for each in timelines), Counter[int]())
+    return histogram_quantile(counts, quantile)
+
+
+def histogram_quantile(counts: Counter[int], quantile: float) -> float | None:
+    """Return a quantile of a histogram's latencies; None if there are too few."""
     total = counts.total()
     if not total or not is_supported(quantile, total):
         return None
