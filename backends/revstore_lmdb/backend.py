@@ -53,6 +53,7 @@ from revstore.interfaces.plugin_tools import (
     check_room_for_copy,
     get_logger,
     native,
+    overwrite_in_place,
 )
 from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.declarations import CAPABILITIES, LmdbOptions
@@ -136,6 +137,7 @@ class LmdbBackend(Backend):
         self._write_lock = native.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
         try:
+            overwrite_in_place(directory)
             for stale in directory.glob(COPY_PREFIX + "*"):
                 shutil.rmtree(stale, ignore_errors=True)
             check_format(directory, options.engine)

@@ -17,7 +17,8 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore_member.replica.damage import repair_files
 from revstore_member.replica.damage.backend_copy import BackendCopy
-from revstore_member.replica.damage.notes import Damage, Sizes
+from revstore_member.replica.damage.files import Sizes
+from revstore_member.replica.damage.notes import Damage
 from revstore_member.replica.damage.rebuild_service import COPY
 from revstore_member.replica.damage.repair import Repair
 from revstore_member.replica.peers.calls import PeerCalls
@@ -46,7 +47,7 @@ REPAIRS_MAX = 3
 
 
 class MachineFiles:
-    """``notes.Files`` on a machine's disk."""
+    """``files.Files`` on a machine's disk."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine, self._world = machine, machine.world

@@ -110,6 +110,7 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "revstore.interfaces.plugin_tools": {
         "revstore.common": "native open_file_limit",
+        "revstore.common.btrfs": "overwrite_in_place",
         "revstore.common.ciphers": "DEFAULT_CIPHERS openssl_ciphers",
         "revstore.common.closing": "Closing",
         "revstore.common.damage": "ADVICE damaged",

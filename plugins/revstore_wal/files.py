@@ -14,6 +14,7 @@ from typing import Protocol, runtime_checkable
 
 from revstore.interfaces.backend_tools import DirectoryLock
 from revstore.interfaces.plugin_tools import (
+    overwrite_in_place,
     remove_file,
     reserve,
     sync_directory,
@@ -95,6 +96,7 @@ class OsFiles:
 
     def make_dir(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
+        overwrite_in_place(directory)
 
     def listdir(self, directory: Path) -> list[str]:
         return os.listdir(directory)

@@ -158,7 +158,12 @@ class SegmentWal(Wal):
         return self._recovery
 
     def stats(self) -> WalStats:
-        return WalStats(syncs=self._writer.syncs, writes=self._writer.writes)
+        return WalStats(
+            syncs=self._writer.syncs,
+            writes=self._writer.writes,
+            segment_bytes=self._options.segment_bytes,
+            spare_bytes=self._writer.spare_bytes(),
+        )
 
     # Appending.
 

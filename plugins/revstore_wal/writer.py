@@ -345,6 +345,11 @@ class SegmentWriter:
             files.close(handle)
         return None
 
+    def spare_bytes(self) -> int:
+        """Return the preallocated space after the records. Any thread may ask."""
+        prepared = 0 if self._prepared_handle is None else self._segment_bytes
+        return max(self._segment_bytes - self.offset, 0) + prepared
+
     def needs_next_segment(self) -> bool:
         if self._prepared_handle is not None or self.offset == self._opened_at:
             return False

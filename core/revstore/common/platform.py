@@ -163,6 +163,11 @@ def resize_pipe(handle: int, size: int) -> None:
         fcntl.fcntl(handle, fcntl.F_SETPIPE_SZ, size)
 
 
+def control_file(handle: int, request: int, argument: bytes) -> bytes:
+    """Send an ``ioctl``, and return its argument as filled in. Raises: OSError."""
+    return fcntl.ioctl(handle, request, argument)
+
+
 def boot_id() -> str:
     """Return an ID that changes when the machine restarts; "" except on Linux."""
     with suppress(OSError):

@@ -128,12 +128,16 @@ class WalRecovery(msgspec.Struct, frozen=True):
 
 
 class WalStats(msgspec.Struct, frozen=True):
-    """Statistics since the log was opened."""
+    """Statistics since the log was opened, and its use of the disk."""
 
     syncs: Histogram = msgspec.field(default_factory=lambda: Histogram(DISK_BOUNDS_S))
     """Sync durations in seconds."""
     writes: Histogram = msgspec.field(default_factory=lambda: Histogram(DISK_BOUNDS_S))
     """The seconds that each synced batch took to write, apart from its sync."""
+    segment_bytes: int = 0
+    """The step by which the log takes disk space; 0 if it grows with each entry."""
+    spare_bytes: int = 0
+    """The space that the log has taken, and not yet filled."""
 
 
 class Wal(ABC):

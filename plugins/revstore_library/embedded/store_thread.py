@@ -34,7 +34,7 @@ from revstore.common.native import (
 )
 from revstore.errors import ApiError, ClosedError, Code, LockedError, Unavailable
 from revstore.plugin.manager import PluginManager
-from revstore_library.embedded import disk_guard, open_stores
+from revstore_library.embedded import full_disk, open_stores
 from revstore_library.embedded.inbox import Inbox
 from revstore_library.embedded.life_cycle import (
     RUNNING,
@@ -327,7 +327,7 @@ class EmbeddedShell(Inbox):
     def _fail(self, error: BaseException) -> None:
         """Stop after an internal failure."""
         if self._member is None:
-            advised = disk_guard.with_advice(error, self.settings)
+            advised = full_disk.with_advice(error, self.settings)
             self._begin_failing(lambda: advised)
             return
         failure = error if isinstance(error, Exception) else RuntimeError(repr(error))
@@ -351,7 +351,7 @@ class EmbeddedShell(Inbox):
                 exc_info=failure,
             )
             factory = failure_error if self._opening is None else replay_error
-            failure = disk_guard.with_advice(failure, self.settings)
+            failure = full_disk.with_advice(failure, self.settings)
             self._begin_failing(partial(factory, failure))
         self._fail_pending()
         while self._worker_tasks:

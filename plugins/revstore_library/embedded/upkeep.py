@@ -7,7 +7,6 @@ from functools import partial
 
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore_library.embedded.deadlines import Deadlines
-from revstore_library.embedded.disk_guard import DiskGuard
 from revstore_library.embedded.history_warning import HistoryWarning
 from revstore_library.embedded.stale_alarms import clear_stale_alarms
 from revstore_member.replica.startup.member import OpenMember
@@ -27,7 +26,6 @@ class Upkeep:
         self._deadlines = Deadlines(replica, was_closed)
         self._was_closed = was_closed
         self._closes_at: float | None = None
-        self._disk_guard = DiskGuard(replica)
         self._history_warning = HistoryWarning(replica)
 
     def start(self, on_ready: Callable[[], None]) -> None:

@@ -7,6 +7,7 @@ Invariants:
 2. Calls that arrive together are proposed as one group if all are small and valid.
    Otherwise each is served alone, with the same result.
 3. The quota check is only an early one; at apply time, the NOSPACE alarm decides.
+4. A write that the alarm would reject stays out of the log, which takes space too.
 """
 
 from __future__ import annotations
@@ -93,6 +94,8 @@ class Writes:
                     return False  # Its check needs steps.
             if not self._has_space(max(map(len, messages)), plans):
                 return False
+            if self.replica.alarms.any and any(map(self._is_blocked, plans)):
+                return False
             info = self._authorize(calls, plans)
         except (ApiError, DecodeError, StorageError):
             return False  # ``serve`` then gives each call its own response.
@@ -149,7 +152,28 @@ class Writes:
     def _admit(self, call: Call, message: bytes, plan: Any) -> None:
         info = self._authorize(call, (plan,))
         (payload,) = self.payloads((message,), (plan,))
-        self.submit(call, payload, plan, info)
+        if self.replica.alarms.any and self._is_blocked(plan):
+            self._submit_if_disarmed(call, payload, plan, info)
+        else:
+            self.submit(call, payload, plan, info)
+
+    def _is_blocked(self, plan: Any) -> bool:
+        return self.replica.alarms.check_request(self._tag, plan) is errors.NO_SPACE
+
+    def _submit_if_disarmed(
+        self, call: Call, payload: bytes, plan: Any, info: AuthInfo | None
+    ) -> None:
+        """The client may have cleared the alarm through a member that is ahead of us."""
+
+        def on_caught_up(error: ApiError | None) -> None:
+            if error is not None:
+                call.fail(error)
+            elif self._is_blocked(plan):
+                call.fail(errors.NO_SPACE.fresh())
+            else:
+                self.submit(call, payload, plan, info)
+
+        self.replica.read(on_caught_up)
 
     def _has_space(self, size_max: int, plans: Sequence[Any]) -> bool:
         """Check the quota. Like etcd, ignore writes in flight, and so each other."""

@@ -28,6 +28,7 @@ from revstore_member.replica.cluster.membership import (
 from revstore_member.replica.cluster.recoveries import RecoveryRecord
 from revstore_member.replica.cluster.removal import Removal
 from revstore_member.replica.components import Component, Components, Events
+from revstore_member.replica.damage.files import Files
 from revstore_member.replica.damage.rebuild import Rebuild
 from revstore_member.replica.damage.rebuild_service import RebuildService
 from revstore_member.replica.damage.scrubber import Scrubber
@@ -52,7 +53,9 @@ from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import GuardedShell, Shell
 from revstore_member.replica.space.alarm import SpaceAlarm
 from revstore_member.replica.space.defragmentation import Defragmentation
+from revstore_member.replica.space.intake import EntryIntake, LimitedInbox
 from revstore_member.replica.space.quota import Space
+from revstore_member.replica.space.relief import Relief
 from revstore_member.replica.space.reserve import Reserve
 from revstore_member.replica.space.retention import Retention
 from revstore_member.replica.space.volumes import Volumes
@@ -89,6 +92,7 @@ class Parts(msgspec.Struct, frozen=True):
     inbox: Inbox
     mode: Mode
     volumes: Volumes | None
+    notes: Files | None
 
 
 class Assembly(ABC):
@@ -141,8 +145,9 @@ class Assembly(ABC):
         self._message_checks: list[Component] = []
         self.log_appender = LogAppender(self.wal, shell, self.mode)
         self._build_request_queues(request_id_seed)
-        self._build_storage(parts.inbox)
-        self._build_space(parts.volumes)
+        self._build_reserve(parts.volumes)
+        self._build_storage(self._limit_inbox(parts))
+        self._build_space(parts)
         self._build_history_limits()
         self._build_leader_services()
         self._build_applier()
@@ -238,6 +243,22 @@ class Assembly(ABC):
             seed=request_id_seed,
         )
 
+    def _build_reserve(self, volumes: Volumes | None) -> None:
+        self.reserve = Reserve(
+            volumes=volumes,
+            store=self.store,
+            wal=self.wal,
+            log_appender=self.log_appender,
+            progress=self.progress,
+            members=self.member_summary,
+        )
+        self.entry_intake = EntryIntake(self.reserve)
+
+    def _limit_inbox(self, parts: Parts) -> Inbox:
+        if parts.volumes is None:
+            return parts.inbox
+        return LimitedInbox(parts.inbox, self.reserve, parts.notes)
+
     def _build_storage(self, inbox: Inbox) -> None:
         self.snapshots = Snapshots(
             settings=self.settings,
@@ -277,12 +298,13 @@ class Assembly(ABC):
             log_appender=self.log_appender,
             lifecycle=self.lifecycle,
             purgeable=self.listeners.purgeable,
+            # A program must not wait for room that only it could free.
+            has_room=self.reserve.fits_flush if self.mode.raises_space_alarm else None,
             after_flush=self._on_flushed,
             fail=self.fail,
         )
 
-    def _build_space(self, volumes: Volumes | None) -> None:
-        self.reserve = Reserve(volumes, self.backend.capabilities)
+    def _build_space(self, parts: Parts) -> None:
         self.space = Space(
             settings=self.settings,
             clock=self.clock,
@@ -293,10 +315,16 @@ class Assembly(ABC):
             settings=self.settings,
             mode=self.mode,
             member_id=self.member_id,
+            clock=self.clock,
+            notes=parts.notes,
             space=self.space,
             alarms=self.alarms,
             events=self.events,
+            view=self.view,
+            progress=self.progress,
             proposer=self.proposer,
+            reads=self.reads,
+            is_taking_snapshot=self.snapshots.is_taking_one,
         )
         self.defragmentation = Defragmentation(
             settings=self.settings,
@@ -307,6 +335,20 @@ class Assembly(ABC):
             flusher=self.flusher,
             fail=self.fail,
         )
+        self.relief = Relief(
+            shell=self.shell,
+            store=self.store,
+            consensus=self.consensus,
+            lifecycle=self.lifecycle,
+            volumes=parts.volumes,
+            reserve=self.reserve,
+            alarm=self.space_alarm,
+            log_appender=self.log_appender,
+            flusher=self.flusher,
+            defragmentation=self.defragmentation,
+            is_reachable=self.connectivity.is_reachable,
+        )
+        self.events.write_refused.add(self.relief.merge_compacted_rows)
         self.compaction = Compaction(
             settings=self.settings,
             clock=self.clock,

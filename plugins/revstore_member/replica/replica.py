@@ -330,6 +330,8 @@ class Replica(Assembly):
         if message.type is MessageType.SNAP and not self.snapshots.is_expected(message):
             LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
             return False
+        if self.reserve.is_short and not self.entry_intake.admits(message):
+            return False
         if self.rebuild.active and not self.rebuild.admits(message):
             return False
         # A member that has lost its log may have voted in this term before.
@@ -581,6 +583,8 @@ class Replica(Assembly):
         for component in self.components:
             component.tick(now)
         self.space.tick(now)
+        self.relief.tick(now)
+        self.space_alarm.tick(now)
         self._start_due_work()
         self.leases.tick()
         self.retention.tick(now)

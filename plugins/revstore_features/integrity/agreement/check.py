@@ -48,7 +48,7 @@ from revstore_features.integrity.agreement.digests import (
 from revstore_features.integrity.agreement.hashes import HashCheck
 from revstore_features.integrity.agreement.quarantine import Quarantine
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage.notes import Files
+from revstore_member.replica.damage.files import Files
 from revstore_member.replica.peers.calls import DIGEST, DIGEST_TIMEOUT_S
 from revstore_member.replica.replica import Replica
 from revstore_member.state.observers import Observers

@@ -26,7 +26,8 @@ from revstore_features.integrity.agreement.check import DigestCheck
 from revstore_features.integrity.agreement.differences import Matches
 from revstore_features.integrity.agreement.digests import Aspect
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage.notes import Files, try_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import try_note
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.startup import layout
 

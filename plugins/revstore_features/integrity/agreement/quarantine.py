@@ -29,7 +29,8 @@ from revstore import errors
 from revstore.common import logs
 from revstore_features.integrity.agreement.differences import Differences, InMajority
 from revstore_features.integrity.agreement.digests import Aspect
-from revstore_member.replica.damage.notes import Files, try_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import try_note
 from revstore_member.replica.peers.calls import DIGEST_TIMEOUT_S
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.startup import layout

@@ -27,7 +27,8 @@ from revstore_features.integrity.identity.copy_decision import (
     Responder,
     decide_copy,
 )
-from revstore_member.replica.damage.notes import Files, read_note, try_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import read_note, try_note
 from revstore_member.replica.peers.peer_status import (
     PeerStatus,
     ask_for_status,

@@ -33,7 +33,8 @@ from revstore_features.integrity.identity.force_decision import (
     runs_on_copy,
 )
 from revstore_member.replica.damage import repair
-from revstore_member.replica.damage.notes import Contacts, Files, read_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import Contacts, read_note
 from revstore_member.replica.peers.peer_status import (
     STATUS_REQUEST,
     PeerStatus,

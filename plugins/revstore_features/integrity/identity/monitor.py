@@ -20,7 +20,7 @@ from revstore.errors import StorageError
 from revstore_features.integrity.identity.copies import CopyCheck
 from revstore_features.integrity.identity.forced_recovery import RecoveryCheck
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage.notes import Files
+from revstore_member.replica.damage.files import Files
 from revstore_member.replica.peers.identity_status import IdentityStatus
 from revstore_member.replica.replica import Replica
 

@@ -32,7 +32,8 @@ from revstore_features.membership.automatic.messages import (
 )
 from revstore_features.membership.automatic.poller import PeerPoller
 from revstore_member.replica.components import Component
-from revstore_member.replica.damage.notes import Files, encode_contacts, try_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import encode_contacts, try_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings

@@ -24,7 +24,8 @@ from revstore.common import logs
 from revstore_features.membership.automatic import decision
 from revstore_features.membership.automatic.messages import Query, own_urls
 from revstore_features.membership.automatic.poller import PeerPoller
-from revstore_member.replica.damage.notes import Files, read_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import read_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout

@@ -22,7 +22,8 @@ from revstore_features.membership.automatic.messages import (
     own_urls,
 )
 from revstore_features.membership.automatic.poller import PeerPoller
-from revstore_member.replica.damage.notes import Contacts, Files, read_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import Contacts, read_note
 from revstore_member.replica.peers.messenger import Messenger
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout

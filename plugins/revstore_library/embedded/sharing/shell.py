@@ -27,7 +27,7 @@ from revstore.errors import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore_library.client.native_loop import NativeLoop
-from revstore_library.embedded import disk_guard
+from revstore_library.embedded import full_disk
 from revstore_library.embedded.sharing.beacon import Beacon
 from revstore_library.embedded.sharing.gathering import Gathering
 from revstore_library.embedded.sharing.service import OwnerService
@@ -73,7 +73,7 @@ class SharedShell(StandbyShell):
 
     def _try_lock(self) -> bool:
         # An owner would probably fail, and this process would lose its streams with it.
-        if self.attachment.has_streams and disk_guard.is_full(self.settings):
+        if self.attachment.has_streams and full_disk.is_full(self.settings):
             self.attachment.obstacle = "the disk is full"
             return False
         try:
@@ -247,7 +247,7 @@ class SharedShell(StandbyShell):
     def _close_member(self) -> None:
         failure = self._member and self._member.replica.failure
         if failure and self._opening is None and not self.closing:
-            self._ran_out_of_space = disk_guard.explains(failure, self.settings)
+            self._ran_out_of_space = full_disk.explains(failure, self.settings)
         if self._ran_out_of_space:
             self.owned_head = None
         super()._close_member()

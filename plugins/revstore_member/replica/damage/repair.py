@@ -43,12 +43,11 @@ from revstore.interfaces.ports import Clock
 from revstore.interfaces.wal import Wal
 from revstore_member.replica.damage import notes
 from revstore_member.replica.damage.backend_copy import BackendCopy
+from revstore_member.replica.damage.files import Files, Sizes
 from revstore_member.replica.damage.notes import (
     Contacts,
     Damage,
-    Files,
     History,
-    Sizes,
     encode_peers,
     note_damage,
     read_note,

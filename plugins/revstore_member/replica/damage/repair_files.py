@@ -34,13 +34,8 @@ from revstore.common import logs
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import make_durable, sync_directory
 from revstore.errors import ConfigError, StorageError
-from revstore_member.replica.damage.notes import (
-    Contacts,
-    Files,
-    History,
-    Sizes,
-    read_note,
-)
+from revstore_member.replica.damage.files import Files, Sizes
+from revstore_member.replica.damage.notes import Contacts, History, read_note
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout, open_marker
 from revstore_member.replica.startup.datadir import (
@@ -65,7 +60,7 @@ ELSEWHERE = ".damaged"
 
 
 class RepairFiles:
-    """``notes.Files`` on a real disk; that protocol describes the methods.
+    """``files.Files`` on a real disk; that protocol describes the methods.
 
     ``backend`` names the backend's subdirectory. Omit it only to read or write notes.
     """

@@ -19,6 +19,7 @@ from revstore_member.state.mvcc.store import Store
 
 MEASURE_INTERVAL_S = 1.0
 """The size is measured after each flush, but an engine may also change it by itself."""
+QUOTA_MARGIN_SHARE = 0.05
 
 
 class Room(NamedTuple):
@@ -46,15 +47,18 @@ class Space:
         self._ledger = Ledger(sealed=False)
         self._measured_at = 0.0
         self._reserve = reserve
-        self._disk_room_bytes = inf
         self.refusal = errors.NO_SPACE
         """The reason why ``has_space`` last returned False."""
+        self.refused_bytes = 0
+        """The size that did not fit then."""
         self.measure()
 
     def tick(self, now: float) -> None:
         """Update the size if it is old. Raises: StorageError."""
         if now >= self._measured_at + MEASURE_INTERVAL_S:
             self.measure()
+        else:
+            self._reserve.tick()
 
     def measure(self) -> None:
         """Update the size. Raises: StorageError."""
@@ -67,7 +71,7 @@ class Space:
         self.flushed_bytes = counted_bytes(engine, stats, self._ledger)
         self.in_use_bytes = stats.size_in_use_bytes
         self.data = measure_data(self._ledger)
-        self._disk_room_bytes = self._reserve.measure_room(stats)
+        self._reserve.measure(stats)
 
     def used_bytes(self) -> int:
         """Return the size that counts against the quota."""
@@ -84,16 +88,31 @@ class Space:
         """Return the room as of the last measurement, less the writes since then."""
         quota = self._settings.quota_bytes
         in_quota = quota - self.used_bytes() if quota > 0 else inf
-        on_disk = self._disk_room_bytes - self._store.flushes.unflushed_bytes()
+        on_disk = self.disk_room_bytes()
         return Room(on_disk, "disk") if on_disk < in_quota else Room(in_quota, "quota")
+
+    def disk_room_bytes(self) -> float:
+        """Return the writes that still fit beside the reserve."""
+        return self._reserve.room_bytes - self._store.flushes.unflushed_bytes()
+
+    def has_ample_room(self, size: int) -> bool:
+        """Return whether ``size`` bytes fit with a margin, so that no refusal follows."""
+        quota = self._settings.quota_bytes
+        # A write may be larger than the whole quota.
+        needed = min(size + QUOTA_MARGIN_SHARE * quota, quota / 2)
+        if 0 < quota < self.used_bytes() + needed:
+            return False
+        return size + self._reserve.budget.margin_bytes() <= self.disk_room_bytes()
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit in the quota and beside the reserve."""
         pending = self._store.flushes.unflushed_bytes() + size
         if 0 < self._settings.quota_bytes < self.flushed_bytes + pending:
             self.refusal = errors.NO_SPACE
+            self.refused_bytes = size
             return False
-        if pending > self._disk_room_bytes:
+        if pending > self._reserve.room_bytes:
             self.refusal = errors.DISK_FULL
+            self.refused_bytes = size
             return False
         return True

@@ -1,52 +1,106 @@
 """Keeps part of a member's volumes free, so that a full store can still be compacted.
 
-A compaction needs room too: for its log entry, and for the pages that it rewrites.
+``budget`` has the arithmetic; this module gathers its facts, and keeps them current.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 
-from revstore.common.disk_space import room_for_copy
-from revstore.interfaces.backend import BackendCapabilities, BackendStats
-from revstore_member.replica.space.volumes import Volumes
+from msgspec.structs import replace
 
-RESERVE_BYTES_MAX = 32 << 20
-"""The log's next segment comes out of the reserve too. That is never larger than the
-data, so a small store works on a small disk."""
-MERGE_RESERVE_BYTES_MAX = 1 << 30
-"""An engine that defers deletes frees nothing until it has copied some of its files."""
-MERGE_GROWTH = 3
-"""Its reserve has room for the copy, for the writes beside it, and for the log."""
-REUSABLE_SHARE = 0.75
-"""Not all free pages can be used: a large value needs adjacent ones."""
-FLUSH_GROWTH = 2
-"""A row takes up to this many times its size in half-empty pages."""
+from revstore.interfaces.backend import BackendStats
+from revstore.interfaces.wal import Wal
+from revstore_member.replica.member_state import ApplyProgress, MemberSummary
+from revstore_member.replica.space.budget import Budget
+from revstore_member.replica.space.volumes import Usage, Volumes
+from revstore_member.replica.storage.log_appender import LogAppender
+from revstore_member.state.mvcc.store import Store
+
+SHORT_BYTES = 64 << 20
+"""With room for fewer writes than this, a member frees what it can (``relief``)."""
 
 
 class Reserve:
     """Turns the volumes' free space into room for writes."""
 
-    def __init__(self, volumes: Volumes | None, engine: BackendCapabilities) -> None:
-        self._volumes = volumes if engine.persistent else None
-        self._engine = engine
+    def __init__(
+        self,
+        *,
+        volumes: Volumes | None,
+        store: Store,
+        wal: Wal,
+        log_appender: LogAppender,
+        progress: ApplyProgress,
+        members: MemberSummary,
+    ) -> None:
+        """Without ``volumes``, everything fits."""
+        self._volumes = volumes
+        self._store = store
+        self._wal = wal
+        self._log_appender = log_appender
+        self._progress = progress
+        self._members = members
+        self._log_ends: deque[tuple[int, int]] = deque()
+        """Unapplied indexes at which the log has ended, with ``LogAppender.bytes``."""
+        self.budget = Budget(
+            usage=Usage(), engine=store.backend.capabilities, stats=BackendStats(0, 0)
+        )
+        """As of the last measurement."""
+        self.room_bytes = inf
+        """The bytes of writes, unflushed ones included, that leave the reserve."""
+        self.is_short = False
 
-    def measure_room(self, stats: BackendStats) -> float:
-        """Return the bytes of writes, unflushed ones included, that leave the reserve."""
+    def measure(self, stats: BackendStats) -> None:
+        """Update the room, given the backend's sizes."""
         if self._volumes is None:
-            return inf
-        room = self._volumes.measure().free_bytes
-        if self._engine.defers_deletes:
-            room -= min(MERGE_GROWTH * stats.size_bytes, MERGE_RESERVE_BYTES_MAX)
-            room /= 1 + MERGE_GROWTH  # Each write also adds to the reserve.
-            return room / FLUSH_GROWTH
-        if self._engine.reuses_space:
-            room += REUSABLE_SHARE * (stats.size_bytes - stats.size_in_use_bytes)
-        room -= min(stats.size_in_use_bytes, RESERVE_BYTES_MAX)
-        return room / FLUSH_GROWTH
+            return
+        log = self._wal.stats()
+        self.budget = replace(
+            self.measure_budget(),
+            stats=stats,
+            segment_bytes=log.segment_bytes,
+            log_spare_bytes=log.spare_bytes,
+            unflushed_bytes=self._store.flushes.unflushed_bytes(),
+            unapplied_bytes=self._estimate_unapplied(),
+            has_peers=len(self._members.member_ids) > 1,
+        )
+        self.room_bytes = self.budget.room_bytes()
+        self.is_short = self.room_bytes < SHORT_BYTES
+
+    def tick(self) -> None:
+        """Notice what the log and other programs have taken or freed."""
+        # A running flush would count twice, on the disk and as unflushed.
+        if self._store.layers.flushing is None:
+            self.measure(self.budget.stats)
+
+    def measure_budget(self) -> Budget:
+        """Return the last budget with the free space as it is now. Thread-safe."""
+        if self._volumes is None:
+            return self.budget
+        # An engine that merges overwrites no file, and its next file needs new space.
+        merges = self.budget.engine.defers_deletes
+        usage = self._volumes.measure(examines_files=not merges)
+        if not self._wal.capabilities.persistent:
+            usage = replace(usage, log_free_bytes=inf)
+        return replace(self.budget, usage=usage)
 
     def fits_copy(self, size_bytes: int) -> bool:
         """Return whether the member can write a copy of this size, and go on working."""
-        if self._volumes is None:
-            return True
-        return room_for_copy(size_bytes) <= self._volumes.measure().free_bytes
+        return self.measure_budget().fits_copy(size_bytes)
+
+    def fits_flush(self) -> bool:
+        """Return whether the backend's volume has room for the unflushed writes."""
+        unflushed = self._store.flushes.unflushed_bytes()
+        return replace(self.measure_budget(), unflushed_bytes=unflushed).fits_flush()
+
+    def _estimate_unapplied(self) -> int:
+        """Return a lower bound: what was logged after a still unapplied entry."""
+        ends = self._log_ends
+        logged = self._log_appender.bytes
+        if not ends or ends[-1][1] < logged:
+            ends.append((self._wal.last_index(), logged))
+        while ends and ends[0][0] <= self._progress.applied:
+            ends.popleft()
+        return logged - ends[0][1] if ends else 0

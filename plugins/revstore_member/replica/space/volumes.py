@@ -6,36 +6,119 @@ This is all of the reserve's I/O, so a simulated member simply has no volumes.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 
 import msgspec
 
+from revstore.common import btrfs
+
+PLENTY_BYTES = 8 << 30
+"""With this much free space, the backend's files are not worth examining."""
+DATA_FILE_BYTES_MIN = 1 << 20
+"""Smaller files are left alone: closing an engine's lock file would drop its locks."""
+
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a member's volumes at one moment."""
 
-    free_bytes: float = inf
-    """On the backend's volume."""
+    backend_free_bytes: float = inf
+    log_free_bytes: float = inf
+    capacity_bytes: float = inf
+    """The size of the smaller volume."""
+    is_one_volume: bool = True
+    preallocated_bytes: int = 0
+    """The space that the backend's files hold past their ends, as they do on XFS."""
+    copies_on_write: bool = False
+    """True if overwriting the backend's files takes new space."""
 
 
 class Volumes:
-    """The directories of a member's backend and log."""
+    """The directories of a member's backend and log. Thread-safe; never raises."""
 
     def __init__(self, backend: Path, log: Path) -> None:
-        self._backend = backend
-        self._log = log
+        self._backend = _Volume(backend)
+        self._log = _Volume(log)
 
-    def measure(self) -> Usage:
-        """Never raises: a volume that cannot be measured counts as unlimited."""
-        return Usage(free_bytes=free_bytes(self._backend))
+    def measure(self, *, examines_files: bool) -> Usage:
+        """Return the usage now. A volume that cannot be measured counts as unlimited.
+
+        The facts about the backend's files need ``examines_files``.
+        """
+        is_one_volume = self._backend.identity == self._log.identity
+        free, capacity = self._backend.measure()
+        log_free, log_capacity = (
+            (free, capacity) if is_one_volume else self._log.measure()
+        )
+        files = {}
+        if examines_files and free < PLENTY_BYTES:
+            files = self._backend.list_data_files()
+        is_btrfs = self._backend.btrfs_uuid is not None
+        return Usage(
+            backend_free_bytes=free,
+            log_free_bytes=log_free,
+            capacity_bytes=min(capacity, log_capacity),
+            is_one_volume=is_one_volume,
+            preallocated_bytes=sum(map(_preallocated_bytes, files.values())),
+            copies_on_write=is_btrfs and any(map(btrfs.is_copied_on_write, files)),
+        )
+
+    @property
+    def frees_late(self) -> bool:
+        """True if deleted files take up space until ``settle``."""
+        return bool(self._backend.btrfs_uuid or self._log.btrfs_uuid)
+
+    def settle(self) -> None:
+        """Make the space of deleted files available soon. This may wait for the disk."""
+        for volume in (self._backend, self._log):
+            if volume.btrfs_uuid is not None:
+                btrfs.start_commit(volume.directory)
 
 
 def free_bytes(path: Path) -> float:
-    """Return infinity if the file system does not tell."""
-    try:
-        status = os.statvfs(path)
-    except OSError:
-        return inf
-    # Not ``f_bfree`` for root: in a container, it may not use the reserved blocks.
-    return status.f_bavail * status.f_frsize if status.f_blocks else inf
+    """Return the free space at a directory; infinity if the file system does not tell."""
+    free, _ = _Volume(path).measure()
+    return free
+
+
+class _Volume:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.btrfs_uuid = btrfs.find_uuid(directory)
+        # The subvolumes of btrfs share their space, but not their device number.
+        self.identity = self.btrfs_uuid or _device(directory)
+
+    def measure(self) -> tuple[float, float]:
+        """Return the free space and the capacity."""
+        try:
+            status = os.statvfs(self.directory)
+        except OSError:
+            return inf, inf
+        if not status.f_blocks:
+            return inf, inf
+        # Not ``f_bfree`` for root: in a container, it may not use the reserved blocks.
+        free = status.f_bavail * status.f_frsize
+        if self.btrfs_uuid is not None:
+            free = max(free - btrfs.uncommitted_bytes(self.btrfs_uuid), 0)
+        return free, status.f_blocks * status.f_frsize
+
+    def list_data_files(self) -> dict[Path, os.stat_result]:
+        files = {}
+        # An engine may delete a file meanwhile. The next measurement then lists all.
+        with suppress(OSError), os.scandir(self.directory) as entries:
+            for entry in entries:
+                status = entry.stat()
+                if entry.is_file() and status.st_size >= DATA_FILE_BYTES_MIN:
+                    files[Path(entry.path)] = status
+        return files
+
+
+def _device(path: Path) -> int | None:
+    with suppress(OSError):
+        return path.stat().st_dev
+    return None
+
+
+def _preallocated_bytes(status: os.stat_result) -> int:
+    return max(status.st_blocks * 512 - status.st_size, 0)

@@ -170,7 +170,16 @@ def open_replica(
 
         hub, lessor, auth = _open_state(settings, store, shell, random, wall_now)
         parts = Parts(
-            store, wal, consensus, hub, lessor, auth, storage.inbox, mode, volumes
+            store,
+            wal,
+            consensus,
+            hub,
+            lessor,
+            auth,
+            storage.inbox,
+            mode,
+            volumes,
+            storage.notes,
         )
         seed = state.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, state.id, cluster_id, seed, wall_now)

@@ -24,8 +24,8 @@ from revstore.errors import ConfigError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
+from revstore_member.replica.damage.files import Files
 from revstore_member.replica.damage.log_ids import has_published, is_rebuilding
-from revstore_member.replica.damage.notes import Files
 from revstore_member.replica.external import cache
 from revstore_member.replica.mode import Mode
 from revstore_member.replica.settings import DEFAULT_PEER_URL, MemberSettings

@@ -15,7 +15,8 @@ from enum import StrEnum
 import msgspec
 
 from revstore.common.platform import boot_id
-from revstore_member.replica.damage.notes import Files, read_note, try_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import read_note, try_note
 from revstore_member.replica.damage.repair_files import RepairFiles
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup import layout

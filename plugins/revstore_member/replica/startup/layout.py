@@ -34,7 +34,7 @@ module in parentheses owns the file::
 ``checksum_line`` has the format of the two files with a checksum line.
 
 A *note* is a small file with a fact about this directory. It lies outside the log and the
-backend, so it can be read when they are damaged. ``notes.Files`` reads and writes notes.
+backend, so it can be read when they are damaged. ``files.Files`` reads and writes notes.
 Facts about the whole store are in its shared record, ``Recoveries``.
 """
 
@@ -74,6 +74,11 @@ DEPLOYMENT = "deployment.json"
 FORCE_FLAG = "force-flag.json"
 """Records whether the last start had ``--force-new-cluster``."""
 
+# ----- space; see docs/design/space.md
+
+NOSPACE = "nospace.json"
+"""The member has raised its NOSPACE alarm itself, and so may clear it."""
+
 # ----- older formats, which ``old_notes`` converts
 
 FORCINGS = "forcings.json"
@@ -93,4 +98,5 @@ NOTES = (
     OUTLIVED,
     FORCE_FLAG,
     OUTVOTED,
+    NOSPACE,
 )

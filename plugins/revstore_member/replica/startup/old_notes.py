@@ -28,7 +28,8 @@ from msgspec.structs import replace
 
 from revstore.interfaces.recoveries import ForcedRecovery, Recoveries
 from revstore.interfaces.wal import Wal
-from revstore_member.replica.damage.notes import Files, read_note
+from revstore_member.replica.damage.files import Files
+from revstore_member.replica.damage.notes import read_note
 from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.conf_entries import logged_removals
 from revstore_member.state.apply.recoveries import add_forced_recoveries

@@ -49,10 +49,12 @@ class Flusher:
         log_appender: LogAppender,
         lifecycle: Lifecycle,
         purgeable: Callable[[int], int],
+        has_room: Callable[[], bool] | None,
         after_flush: Callable[[], None],
         fail: Callable[[Exception], None],
     ) -> None:
-        """``purgeable`` caps a purge index to retain entries that peers still need."""
+        """``purgeable`` caps a purge index to retain entries that peers still need.
+        With ``has_room``, a flush waits until that says the disk can take it."""
         self._settings = settings
         self._shell = shell
         self._clock = shell.clock
@@ -63,6 +65,9 @@ class Flusher:
         self._log_appender = log_appender
         self._lifecycle = lifecycle
         self._purgeable = purgeable
+        self._has_room = has_room
+        self._is_held = False
+        """True while flushes wait for room on the disk."""
         self._after_flush = after_flush
         self._fail = fail
         self._job: FlushJob | None = None
@@ -80,6 +85,9 @@ class Flusher:
         self._job_bytes = 0
         """``LogAppender.bytes`` at the start of the latest flush."""
         self._sync_soon = False
+        self._mark_soon = False
+        self._purge_index = 0
+        """The index up to which the log was last asked to purge."""
         self._interval_share = 1.0
         self.commits = Histogram(DISK_BOUNDS_S)
         """Backend commit latency."""
@@ -150,6 +158,9 @@ class Flusher:
             return
         if not self._store.flushes.can_begin:
             return  # Wait until the entry is fully applied.
+        if self._must_wait_for_room():
+            self._complete_waiting(errors.DISK_FULL)
+            return
         # The log may be purged only up to what the backend has synced.
         job = self._store.flushes.begin(sync=self._sync_soon or self._is_marker_due())
         if job is None:
@@ -165,6 +176,18 @@ class Flusher:
         self.priority.on_flush_started()
         run = partial(gil.run_with_urgency, job.run, self.priority.is_urgent)
         self._shell.run_in_thread(run, self._on_flushed)
+
+    def _must_wait_for_room(self) -> bool:
+        """A failed flush would stop the member, and the changes are safe in the log."""
+        if self._has_room is None:
+            return False
+        was_held = self._is_held
+        self._is_held = self._store.layers.active.dirty and not self._has_room()
+        if self._is_held and not was_held:
+            LOG.warn(
+                "the disk is full, so changes stay in the log; free up space on it"
+            )
+        return self._is_held
 
     def _on_flushed(self, result: Exception | None) -> None:
         job, self._job = self._job, None
@@ -209,6 +232,10 @@ class Flusher:
         """Request a synced flush that includes the entry being applied."""
         self._sync_soon = True
 
+    def mark_soon(self) -> None:
+        """Request a snapshot marker after the next flush, and that flush soon."""
+        self._sync_soon = self._mark_soon = True
+
     def flush_at_close(self) -> None:
         """Flush everything and purge the log, to minimize replay at startup.
 
@@ -223,6 +250,8 @@ class Flusher:
 
     def _is_marker_due(self) -> bool:
         """Return whether enough entries were logged since the last snapshot marker."""
+        if self._mark_soon:
+            return True
         if self._purged_to < self._recovered_index:
             # ``LogAppender.bytes`` leaves out what earlier runs have logged.
             return True
@@ -243,6 +272,7 @@ class Flusher:
     def _save_marker(self) -> None:
         """Write a snapshot marker at the durable index, and purge the log before it."""
         wal = self._wal
+        self._mark_soon = False
         durable = self._store.flushes.durable_index
         term = wal.term(durable)
         conf = self._cluster.conf_state() or ConfState()
@@ -260,9 +290,25 @@ class Flusher:
         if len(conf.voters + conf.learners) > 1:
             # Keep some entries so that slow followers can catch up without a snapshot.
             purge_index -= self._settings.catchup_entries
-        purge_index = self._purgeable(purge_index)
-        if purge_index > 0:
-            wal.purge_to(purge_index)
+        self._purge(self._purgeable(purge_index))
+
+    def purge_log(self, index: int) -> None:
+        """Purge the flushed entries up to ``index``, even those kept for slow followers.
+
+        Raises:
+            StorageError: the disk failed.
+        """
+        index = self._purgeable(min(index, self._purged_to))
+        # The loop waits for the log's sync, and an external log has no markers.
+        if index <= self._purge_index or self._log_appender.is_late:
+            return
+        if self._wal.term(self._purged_to) is not None:
+            self._purge(index)
+
+    def _purge(self, index: int) -> None:
+        if index > 0:
+            self._purge_index = index
+            self._wal.purge_to(index)
 
     def on_installed(self) -> None:
         """Record that a snapshot has replaced the state and the log."""

@@ -385,6 +385,10 @@ class Snapshots:
 
     # ----- receiving
 
+    def is_taking_one(self) -> bool:
+        """Return whether a snapshot is being received or installed."""
+        return self._incoming is not None or self._lifecycle.installing
+
     def accept_offer(self, sender: int, offer: bytes) -> IncomingSnapshot:
         """Accept a peer's offer. Raises: SnapshotRejected, StorageError."""
         message, header = self._read_offer(sender, offer)

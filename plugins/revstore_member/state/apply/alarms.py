@@ -43,6 +43,8 @@ class Alarms:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._active: set[tuple[int, int]] = set()
+        self.any = False
+        """True if any alarm is active."""
         self.reload()
 
     def reload(self) -> None:
@@ -51,11 +53,11 @@ class Alarms:
             _ROW.unpack(key)
             for key, _ in self._store.system.scan(tables.ALARM, b"", _ROWS_END)
         }
+        self.any = bool(self._active)
 
-    @property
-    def any(self) -> bool:
-        """True if any alarm is active."""
-        return bool(self._active)
+    def is_active(self, member: int, alarm: int) -> bool:
+        """Return whether a member has an alarm of this type."""
+        return (member, alarm) in self._active
 
     def members(self, alarm: int = 0) -> list[rpc_pb2.AlarmMember]:
         """Return the alarms of one type (0 for all), sorted by member ID."""
@@ -93,5 +95,6 @@ class Alarms:
             self._active.discard(row)
             self._store.system.delete(tables.ALARM, _ROW.pack(*row))
             members = [member]
+        self.any = bool(self._active)
         body = rpc_pb2.AlarmResponse(alarms=members).SerializeToString()
         return ApplyResult(0, body)

@@ -6,7 +6,6 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -53,7 +52,7 @@ def error_from(call: Callable[[], object]) -> RevstoreError | None:
 @pytest.fixture
 def unguarded(monkeypatch):
     """The disk fills between the guard's look and the write."""
-    monkeypatch.setattr(Reserve, "measure_room", lambda *_: inf)
+    monkeypatch.setattr(Reserve, "measure", lambda *_: None)
 
 
 @pytest.mark.usefixtures("unguarded")

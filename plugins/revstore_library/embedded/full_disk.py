@@ -1,9 +1,4 @@
-"""Refuses writes before a store has filled its disk, so that it can still be compacted.
-
-A compaction needs room too: for its log entry, and for the pages that it rewrites.
-Neither a full disk nor the quota raises an alarm here, since the program could not clear
-it. Writes resume as soon as there is room.
-"""
+"""Recognizes the failures that a full disk has caused, and names the way out."""
 
 from __future__ import annotations
 
@@ -12,35 +7,12 @@ import os
 from typing import TypeVar
 
 from revstore.errors import CorruptionError, StorageError
-from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.space.budget import FULL_BYTES
 from revstore_member.replica.space.volumes import free_bytes
 from revstore_member.replica.startup.datadir import MEMBER
 
 E = TypeVar("E", bound=BaseException)
-
-FULL_BYTES = 1 << 20
-"""With less free space than this, a disk counts as full."""
-
-
-class DiskGuard:
-    """Adds the disk's free space to a replica's check of the quota."""
-
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._merged_revision = 0
-        replica.events.write_refused.add(self._merge_if_useful)
-
-    def _merge_if_useful(self) -> None:
-        """Free the compacted rows. Without writes, an engine would never merge them."""
-        replica, store = self._replica, self._replica.store
-        if not replica.backend.capabilities.defers_deletes:
-            return
-        if store.compact_revision <= self._merged_revision:
-            return
-        if not store.compaction_pending() and not replica.defragmentation.is_running:
-            self._merged_revision = store.compact_revision
-            replica.defragment(lambda _: None)
 
 
 def is_full(settings: MemberSettings) -> bool:
