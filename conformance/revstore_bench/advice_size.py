@@ -8,7 +8,7 @@ import psutil
 from msgspec.structs import replace
 
 from revstore.common.quantities import format_decimal_size
-from revstore_bench.spread import largest, mean
+from revstore_bench.spread import mean
 from revstore_bench.workload import Workload
 
 LOADING_S_PER_KEY = 80e-6
@@ -40,7 +40,7 @@ def fit(workload: Workload, seconds: float, free_bytes: float) -> Workload:
     by_time = max(seconds, LOADING_MIN_S) / loading_s(workload)
     by_space = free_bytes / space_bytes(workload)
     keys = int(workload.keys * min(1, by_time, by_space))
-    return _scale(workload, max(keys, largest(workload.batch)))
+    return _scale(workload, max(keys, workload.batch_max))
 
 
 def resize(workload: Workload, size_bytes: int) -> Workload:
@@ -52,9 +52,8 @@ def _scale(workload: Workload, keys: int) -> Workload:
     """Return the workload with other keys, leases in proportion, and a note on that."""
     if keys == workload.keys:
         return workload
-    scaled = replace(
-        workload, keys=keys, leases=ceil(workload.leases * keys / workload.keys)
-    )
+    leases = ceil(workload.leases * keys / workload.keys)
+    scaled = replace(workload, leases=leases).with_keys(keys)
     note = f"Scaled from {_describe(workload)} to {_describe(scaled)}."
     return replace(scaled, notes=(*workload.notes, note))
 

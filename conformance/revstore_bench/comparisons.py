@@ -31,7 +31,6 @@ from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.rounds import MINOR_SHARE, Round, first_calls, next_calls
 from revstore_bench.schedules import ROUNDS, Budget, FixedTime, Schedule
 from revstore_bench.servers import BenchCluster, disk_mb
-from revstore_bench.spread import largest
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
@@ -297,7 +296,7 @@ class WorkloadBenchmark(Benchmark):
         if level == EMBEDDED:
             # Speed varies by a few percent between processes, so prefer many short
             # rounds. Bulk writes need longer rounds to reach a realistic flush size.
-            self.sample_max_s = 2 if largest(workload.batch) > 1 else 0.5
+            self.sample_max_s = 2 if workload.batch_max > 1 else 0.5
             self.rounds_max = 100
         elif workload.clients < MANY_CLIENTS:
             self.sample_max_s = 1

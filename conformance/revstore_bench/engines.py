@@ -302,7 +302,7 @@ def unsupported(subject: Subject, workload: Workload) -> str:
     """Return the reason why a subject cannot run a workload, or "" if it can."""
     if subject.backend not in RAW_ENGINES:
         return ""
-    if workload.leased or workload.uses(*LEASE_OPERATIONS):
+    if workload.has_leased_keys or workload.uses(*LEASE_OPERATIONS):
         return "a raw engine has no leases"
     if workload.watchers:
         return "a raw engine has no watchers"

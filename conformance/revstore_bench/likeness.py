@@ -15,7 +15,7 @@ HARDWARE = ("processor", "memory", host.DISK, host.FILE_SYSTEM)
 PROCEDURE = (host.METHOD, host.SCALE)
 SYNC_RATIO_MAX = 4.0
 """One disk's sync time varies by half of this. Beyond it, the disk is another one."""
-WORDS = ("title", "notes", "runs_as")
+WORDS = ("title", "notes", "runs_as", "runs_on")
 """The fields of a workload that do not change what is measured."""
 UNKNOWN = "not recorded"
 

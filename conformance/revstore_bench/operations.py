@@ -1,20 +1,23 @@
 """Generates a workload's operations deterministically.
 
 Keys are numbered in the order of their insertion, and deleted in that order too. With
-``key_order = "random"``, both happen all over the key space.
+``key_order = "random"``, both happen all over the key space. Each of a workload's
+prefixes has its own keys, which begin with a letter of their own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from random import Random
+from string import ascii_lowercase
 from zlib import crc32
 
 import msgspec
 
+from revstore.common.prefixes import prefix_end
 from revstore_bench.popularity import make_ranks, scatter
 from revstore_bench.spread import quantiles, smallest
-from revstore_bench.workload import BATCH_MAX, DATA_FIELDS, WRITES, Workload
+from revstore_bench.workload import BATCH_MAX, BATCHED, DATA_FIELDS, WRITES, Workload
 
 SEED = 20_260_101
 NOISE_BYTES_MIN = 8
@@ -65,30 +68,24 @@ class Generator:
     """An endless stream of operations that only touch live keys, except for misses."""
 
     def __init__(self, workload: Workload, seed: int = SEED) -> None:
-        self._workload = workload
+        self._leases = workload.leases
         self._seed = seed
         self._random = Random(seed)
-        self._format = b"/%%0%dd" % (smallest(workload.key_bytes) - 1)
-        self._key_bytes = quantiles(workload.key_bytes)
-        self._value_bytes = quantiles(workload.value_bytes)
-        self._next_size = self._value_bytes(self._random.random())
-        """Drawn ahead, so that a large value that did not fit is not lost."""
-        self._rows = quantiles(workload.rows)
-        self._batch = quantiles(workload.batch)
-        self._reads = quantiles(workload.reads)
-        self._rank = make_ranks(workload)
-        self._is_resizing = not RESIZING.isdisjoint(workload.mix)
-        self._first = 0
-        self._next = workload.keys
+        initials = ascii_lowercase if workload.prefixes else "/"
+        self._key_sets = {
+            ord(initial): _KeySet(load, initial.encode(), self._random)
+            for initial, load in zip(initials, workload.key_sets, strict=False)
+        }
+        """By the first byte of their keys."""
         self._revoked = workload.leases
         """The highest lease ID that cannot be revoked; keys use the first ones."""
         self._granted = workload.leases
 
     def follow(self, earlier: Generator) -> None:
         """Go on with the keys and leases that another workload has left."""
-        self._random = earlier._random
-        self._first = earlier._first
-        self._next = earlier._next
+        self._random.setstate(earlier._random.getstate())
+        for initial, key_set in self._key_sets.items():
+            key_set.follow(earlier._key_sets[initial])
         self._revoked = earlier._revoked
         self._granted = earlier._granted
 
@@ -96,20 +93,21 @@ class Generator:
         """Yield the initial pairs, one transaction at a time."""
         # With the operations' seed, they would write the same values again.
         random = Random(f"fill {self._seed}")
-        first = 0
-        while first < self._workload.keys:
-            last = min(first + BATCH_MAX, self._workload.keys)
-            pairs = self._pairs(range(first, last), random)
-            first += len(pairs)
-            yield pairs
+        for key_set in self._key_sets.values():
+            yield from key_set.fill(random)
 
     def take(self, count: int) -> list[Operation]:
         """Return the next operations, to be run after all earlier ones have ended."""
-        mix = self._workload.mix
+        mix = {
+            (key_set, kind): weight
+            for key_set in self._key_sets.values()
+            for kind, weight in key_set.mix.items()
+        }
+        drawn = self._random.choices(list(mix), list(mix.values()), k=count)
         revocable = self._granted
         writes = compacted = 0
         operations = []
-        for kind in self._random.choices(list(mix), list(mix.values()), k=count):
+        for key_set, kind in drawn:
             if kind == "compact":
                 # Compacting again without new writes would be an error.
                 kind = "get" if writes - compacted < 4 else kind
@@ -117,9 +115,58 @@ class Generator:
             elif kind == "revoke" and self._revoked == revocable:
                 # A server may run it before a grant among these operations.
                 kind = "grant"
-            operations.append(self._make(kind, writes))
+            operations.append(self._make(key_set, kind, writes))
             writes += kind in WRITES
         return operations
+
+    def write(self, pairs: tuple[Pair, ...]) -> Operation:
+        """Return the operation that writes some of the initial pairs."""
+        first_key, _ = pairs[0]
+        key_set = self._key_sets[first_key[0]]
+        return key_set.stored.write(pairs)
+
+    def key(self, number: int) -> bytes:
+        """Return a key of the first prefix."""
+        return next(iter(self._key_sets.values())).key(number)
+
+    def _make(self, key_set: _KeySet, kind: str, writes: int) -> Operation:
+        match kind:
+            case "renew":
+                return Operation(kind, number=self._random.randint(1, self._leases))
+            case "grant":
+                self._granted += 1
+                return Operation(kind, number=self._granted)
+            case "revoke":
+                self._revoked += 1
+                return Operation(kind, number=self._revoked)
+            case "compact":
+                return Operation(kind, number=writes)
+            case _:
+                return key_set.make(kind)
+
+
+class _Values:
+    """Makes the values of one workload, and attaches their keys to its leases."""
+
+    def __init__(self, workload: Workload, random: Random) -> None:
+        self._workload = workload
+        self._sizes = quantiles(workload.value_bytes)
+        self._next_size = self._sizes(random.random())
+        """Drawn ahead, so that a large value that did not fit is not lost."""
+
+    def pairs(self, keys: Iterable[bytes], random: Random) -> tuple[Pair, ...]:
+        """Return new values for as many of the keys as fit into a transaction."""
+        pairs: list[Pair] = []
+        total = 0
+        for key in keys:
+            size = self._next_size
+            total += len(key) + size
+            if pairs and total > TRANSACTION_BYTES:
+                break
+            self._next_size = self._sizes(random.random())
+            noise = max(NOISE_BYTES_MIN, round(size * self._workload.compresses_to))
+            pairs.append((key, random.randbytes(min(noise, size)).ljust(size, b".")))
+        return tuple(pairs)
 
     def write(
         self, pairs: tuple[Pair, ...], kind: str = "put", reads: tuple[bytes, ...] = ()
@@ -127,6 +174,66 @@ class Generator:
         """Return the operation that writes these pairs, each with its lease."""
         leases = [self._lease(key) for key, _ in pairs] if self._workload.leased else []
         return Operation(kind, b"", pairs, targets=reads, leases=tuple(leases))
+
+    def _lease(self, key: bytes) -> int:
+        """Return the lease ID that a key always gets, or 0."""
+        load = self._workload
+        share = scatter(crc32(key)) / load.leased
+        return 1 + int(share * load.leases) if share < 1 else 0
+
+
+class _Popularity:
+    """Chooses among live keys, as one workload's ``choice`` says."""
+
+    def __init__(self, workload: Workload) -> None:
+        self._workload = workload
+        self._rank = make_ranks(workload)
+
+    def choose(self, first: int, live: int, random: Random) -> int:
+        """Return the number of one of the ``live`` keys that begin with ``first``."""
+        load = self._workload
+        if load.choice == "uniform":
+            return first + int(random.random() * live)
+        rank = self._rank(random)
+        if load.choice == "latest":
+            return first + live - 1 - rank % live
+        # A key keeps its rank until it is deleted, and then a newer key inherits it.
+        return first + (rank - first) % load.keys % live
+
+
+class _KeySet:
+    """The keys of one prefix, and the calls that use them."""
+
+    def __init__(self, workload: Workload, initial: bytes, random: Random) -> None:
+        self.mix = workload.mix
+        self._workload = workload
+        self._random = random
+        self._format = b"%s%%0%dd" % (initial, smallest(workload.key_bytes) - 1)
+        self._end = b"\0" if initial == b"/" else prefix_end(initial)
+        self._key_bytes = quantiles(workload.key_bytes)
+        self.stored = self._written = _Values(workload, random)
+        if workload.written:
+            self._written = _Values(workload.for_writes, random)
+        self._for_reads = _Popularity(workload)
+        self._for_writes = _Popularity(workload.for_writes)
+        self._rows = quantiles(workload.rows)
+        self._batches = {kind: quantiles(workload.batch_of(kind)) for kind in BATCHED}
+        self._reads = quantiles(workload.reads)
+        self._is_resizing = not RESIZING.isdisjoint(workload.mix)
+        self._first = 0
+        self._next = workload.keys
+
+    def follow(self, earlier: _KeySet) -> None:
+        self._first = earlier._first
+        self._next = earlier._next
+
+    def fill(self, random: Random) -> Iterator[tuple[Pair, ...]]:
+        first = 0
+        while first < self._workload.keys:
+            last = min(first + BATCH_MAX, self._workload.keys)
+            pairs = self.stored.pairs(map(self.key, range(first, last)), random)
+            first += len(pairs)
+            yield pairs
 
     def key(self, number: int) -> bytes:
         load = self._workload
@@ -136,60 +243,44 @@ class Generator:
             return key
         return key.ljust(self._key_bytes(scatter(number)), b".")
 
-    def _make(self, kind: str, writes: int) -> Operation:
-        random = self._random
+    def make(self, kind: str) -> Operation:
         match kind:
             case "get":
                 return self._get()
             case "range" | "count":
                 return self._range(kind)
             case "put":
-                return self.write(self._overwrites())
+                return self._written.write(self._overwrites(kind))
             case "insert":
-                return self._insert(self._batch(random.random()))
+                return self._insert(self._batch(kind))
             case "update":
-                number = self._choose_settled()
-                return self.write(
-                    self._pairs([number], random), kind, (self.key(number),)
-                )
+                number = self._choose_settled(self._for_writes)
+                pairs = self._pairs([number])
+                return self._written.write(pairs, kind, (self.key(number),))
             case "txn":
-                reads = range(self._reads(random.random()))
-                keys = tuple(self.key(self._choose_settled()) for _ in reads)
-                return self.write(self._overwrites(), kind, keys)
-            case "take" | "delete":
-                return self._remove(kind)
-            case "renew":
-                return Operation(kind, number=random.randint(1, self._workload.leases))
-            case "grant":
-                self._granted += 1
-                return Operation(kind, number=self._granted)
-            case "revoke":
-                self._revoked += 1
-                return Operation(kind, number=self._revoked)
+                reads = range(self._reads(self._random.random()))
+                numbers = [self._choose_settled(self._for_reads) for _ in reads]
+                keys = tuple(map(self.key, numbers))
+                return self._written.write(self._overwrites(kind), kind, keys)
             case _:
-                return Operation("compact", number=writes)
+                return self._remove(kind)
 
-    def _choose(self) -> int:
+    def _batch(self, kind: str) -> int:
+        return self._batches[kind](self._random.random())
+
+    def _choose(self, popularity: _Popularity) -> int:
         """Return the number of a live key."""
-        load = self._workload
-        live = self._next - self._first
-        if load.choice == "uniform":
-            return self._first + int(self._random.random() * live)
-        rank = self._rank(self._random)
-        if load.choice == "latest":
-            return self._next - 1 - rank % live
-        # A key keeps its rank until it is deleted, and then a newer key inherits it.
-        return self._first + (rank - self._first) % load.keys % live
+        return popularity.choose(self._first, self._next - self._first, self._random)
 
-    def _choose_settled(self) -> int:
+    def _choose_settled(self, popularity: _Popularity) -> int:
         """Return the number of a key that exists even if a server reorders the calls."""
-        number = self._choose()
+        number = self._choose(popularity)
         margin = (self._next - self._first) // 10 if self._is_resizing else 0
         low = self._first + margin
         return low + (number - low) % (self._next - margin - low)
 
     def _get(self) -> Operation:
-        key = self.key(self._choose())
+        key = self.key(self._choose(self._for_reads))
         if self._random.random() < self._workload.misses:
             key = key[:-1] + b"x"  # Among the live keys, none of which ends like that.
         return Operation("get", key)
@@ -197,7 +288,7 @@ class Generator:
     def _range(self, kind: str) -> Operation:
         """Return a range that has enough keys to fill its response."""
         load = self._workload
-        number = self._choose()
+        number = self._choose(self._for_reads)
         rows = self._rows(self._random.random())
         live = self._next - self._first
         scale = max(0.0, 1 - rows / live)
@@ -207,22 +298,21 @@ class Generator:
         else:
             start = int(number * STRIDE % POSITIONS * scale)
             width = min(width * POSITIONS // live, POSITIONS)
-        end = self._format % (start + width) if width else b"\0"
+        end = self._format % (start + width) if width else self._end
         return Operation(kind, self._format % start, number=rows, end=end)
 
-    def _overwrites(self) -> tuple[Pair, ...]:
-        count = self._batch(self._random.random())
+    def _overwrites(self, kind: str) -> tuple[Pair, ...]:
+        draws = range(self._batch(kind))
         # A transaction cannot write a key twice.
-        numbers = dict.fromkeys(self._choose() for _ in range(count))
-        return self._pairs(numbers, self._random)
+        return self._pairs(dict.fromkeys(self._choose(self._for_writes) for _ in draws))
 
     def _insert(self, count: int) -> Operation:
-        pairs = self._pairs(range(self._next, self._next + count), self._random)
+        pairs = self._pairs(range(self._next, self._next + count))
         self._next += len(pairs)
-        return self.write(pairs)
+        return self._written.write(pairs)
 
     def _remove(self, kind: str) -> Operation:
-        count = 1 if kind == "take" else self._batch(self._random.random())
+        count = 1 if kind == "take" else self._batch(kind)
         # An emptied store would no longer be the one that the workload describes.
         if self._next - self._first - count < self._workload.keys / 2:
             return self._insert(count)
@@ -230,32 +320,22 @@ class Generator:
         self._first += count
         return Operation(kind, keys[0], targets=keys)
 
-    def _pairs(self, numbers: Iterable[int], random: Random) -> tuple[Pair, ...]:
-        """Return new values for as many of the keys as fit into a transaction."""
-        pairs: list[Pair] = []
-        total = 0
-        for number in numbers:
-            key = self.key(number)
-            size = self._next_size
-            total += len(key) + size
-            if pairs and total > TRANSACTION_BYTES:
-                break
-            self._next_size = self._value_bytes(random.random())
-            noise = max(NOISE_BYTES_MIN, round(size * self._workload.compresses_to))
-            pairs.append((key, random.randbytes(min(noise, size)).ljust(size, b".")))
-        return tuple(pairs)
-
-    def _lease(self, key: bytes) -> int:
-        """Return the lease ID that a key always gets, or 0."""
-        load = self._workload
-        share = scatter(crc32(key)) / load.leased
-        return 1 + int(share * load.leases) if share < 1 else 0
+    def _pairs(self, numbers: Iterable[int]) -> tuple[Pair, ...]:
+        return self._written.pairs(map(self.key, numbers), self._random)
 
 
 def overwrites(workload: Workload) -> Workload:
     """Return the load that overwrites a workload's data at random, in large batches."""
     data = {name: getattr(workload, name) for name in DATA_FIELDS}
-    return Workload(mix={"put": 1}, batch=largest_batch(workload), **data)
+    load = Workload(mix={"put": 1}, batch=largest_batch(workload), **data)
+    if not workload.prefixes:
+        return load
+    # Each key is as likely to be written as any other.
+    prefixes = [
+        overwrites(each).with_mix({"put": each.keys / largest_batch(each)})
+        for each in workload.prefixes
+    ]
+    return load.with_prefixes(prefixes)
 
 
 def largest_batch(workload: Workload) -> int:

@@ -8,7 +8,6 @@ from statistics import harmonic_mean
 import msgspec
 
 from revstore_bench.measure import FLUSH_WAIT_S
-from revstore_bench.spread import mean
 from revstore_bench.workload import Workload
 
 CYCLE = 3
@@ -22,7 +21,6 @@ REPEATED_CALLS = 20_000
 CALLS_MAX = 200_000
 BYTES_MAX = 250_000_000
 """The most calls, and the most keys and values, that a phase holds in memory."""
-STORING = ("put", "insert", "update", "txn")
 COLD_CALLS = 1000
 P99_CALLS = 500
 
@@ -97,7 +95,5 @@ def next_calls(
 
 
 def _calls_max(workload: Workload) -> int:
-    storing = sum(workload.mix.get(kind, 0) for kind in STORING)
-    keys_per_call = mean(workload.batch) * storing / sum(workload.mix.values())
-    bytes_per_call = max(1.0, keys_per_call * workload.pair_bytes)
+    bytes_per_call = max(1.0, workload.stored_bytes_per_call)
     return max(1, min(CALLS_MAX, int(BYTES_MAX / bytes_per_call)))

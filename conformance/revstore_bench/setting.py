@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from revstore.common.quantities import format_decimal_size
 from revstore_bench import host, spread
@@ -12,7 +13,7 @@ from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.sections import Section
 from revstore_bench.tables import Row
 from revstore_bench.verdict import LEAD_MIN, join
-from revstore_bench.workload import Workload
+from revstore_bench.workload import DEFAULTS
 
 NOT_RECORDED = "not recorded"
 METHOD = (
@@ -90,10 +91,12 @@ def describe_data(comparison: Comparison) -> str:
         return comparison.size or "-"
     # Not through ``Workload``, whose rules may be stricter than when the file was made.
     given = tomllib.loads(comparison.workload)
-    defaults = Workload(mix={"get": 1})
+    return "; ".join(map(_describe_keys, given.get("prefixes", [given])))
+
+
+def _describe_keys(given: Mapping[str, Any]) -> str:
     keys, key_bytes, value_bytes = (
-        given.get(name, getattr(defaults, name))
-        for name in ("keys", "key_bytes", "value_bytes")
+        given.get(name, DEFAULTS[name]) for name in ("keys", "key_bytes", "value_bytes")
     )
     total = round(keys * (spread.mean(key_bytes) + spread.mean(value_bytes)))
     sizes = f"keys of {_bytes(key_bytes)}, values of {_bytes(value_bytes)}"

@@ -72,7 +72,7 @@ def fill_small_cache(limit: CacheLimit, task: Task) -> None:
     """
     measure.drop_page_cache(task.directory)
     # With the rounds' seed, it would cache the very keys that they read.
-    gets = Generator(replace(task.workload, mix={"get": 1}), seed=SEED + 1)
+    gets = Generator(task.workload.with_mix({"get": 1}), seed=SEED + 1)
     with limit.enforced():
         driver = measure.open_driver(task)
         enough = cache_limit.incoming_bytes() + 2 * limit.size_bytes

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from bisect import bisect
-from collections.abc import Callable, Collection, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import accumulate
 from typing import Any
 
@@ -72,6 +73,16 @@ def largest(spread: Spread) -> int:
 
 def mean(spread: Spread) -> float:
     return sum((low + high) / 2 * share for low, high, share in _intervals(spread))
+
+
+def blend(spreads: Iterable[tuple[Spread, float]]) -> Spread:
+    """Return the spread of a number that is drawn from one of these, by their weights."""
+    table: defaultdict[str, float] = defaultdict(float)
+    for spread, weight in spreads:
+        for low, high, share in _intervals(spread) if weight else ():
+            table[str(low) if low == high else f"{low}-{high}"] += share * weight
+    blended = dict(table)
+    return largest(blended) if smallest(blended) == largest(blended) else blended
 
 
 def quantiles(spread: Spread) -> Callable[[float], int]:

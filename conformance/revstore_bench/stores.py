@@ -59,10 +59,10 @@ class Stores:
 
 def changes_size(workload: Workload) -> bool:
     """Return True if a workload inserts more keys than it deletes, or fewer."""
-    batch = mean(workload.batch)
-    inserted = batch * workload.mix.get("insert", 0)
-    deleted = workload.mix.get("take", 0) + batch * workload.mix.get("delete", 0)
-    return inserted != deleted
+    return any(
+        each.weight_in_keys("insert") != each.weight_in_keys("take", "delete")
+        for each in workload.key_sets
+    )
 
 
 def spoils_store(workload: Workload) -> bool:

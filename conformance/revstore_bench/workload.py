@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tomllib
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches
 from importlib import resources
@@ -18,6 +19,7 @@ from revstore.common.text_files import parse_toml, read_text
 from revstore.errors import ConfigError, UsageError
 from revstore_bench.spread import (
     Spread,
+    blend,
     check_spread,
     check_weights,
     largest,
@@ -33,7 +35,10 @@ WRITES = ("put", "insert", "update", "txn", "take", "delete")
 LEASE_OPERATIONS = ("renew", "grant", "revoke")
 OPERATIONS = (*READS, *WRITES, *LEASE_OPERATIONS, "compact")
 """Described in docs/benchmarks.md."""
+STORING = ("put", "insert", "update", "txn")
+BATCHED = ("put", "insert", "txn", "delete")
 BATCH_MAX = 100
+PREFIXES_MAX = 16
 SPREADS = ("key_bytes", "value_bytes", "batch", "reads", "rows")
 SHARES = ("compresses_to", "misses", "leased", "hot_keys", "hot_calls")
 SKEW_MAX = 5
@@ -47,6 +52,24 @@ DATA_FIELDS = (
     "leased",
 )
 """The fields that determine what a store holds."""
+POPULARITY_FIELDS = ("choice", "skew", "hot_keys", "hot_calls")
+WRITTEN_FIELDS = ("value_bytes", "compresses_to", "leased", *POPULARITY_FIELDS)
+"""The fields in which writes can differ from the stored data and from reads."""
+PREFIX_FIELDS = (
+    "keys",
+    "key_bytes",
+    "key_order",
+    *WRITTEN_FIELDS,
+    "written",
+    "misses",
+    "batch",
+    "batches",
+    "reads",
+    "rows",
+    "range_keys",
+    "mix",
+)
+"""The fields that each prefix has for itself. The others are those of the store."""
 LIMITS = {
     "keys": 10_000_000_000,
     "key_bytes": 64 << 10,
@@ -90,6 +113,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Sentences for the reader, such as what a recording had to assume."""
     runs_as: Literal["", "embedded", "server", "cluster"] = ""
     """The way in which the real store runs, and so the default for advice."""
+    runs_on: str = ""
+    """The backend that the real store uses."""
     keys: int = 20_000
     """Initial number of keys."""
     key_bytes: Spread = 32
@@ -110,6 +135,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Where new keys are inserted: at random, or at the end."""
     batch: Spread = 1
     """Keys written per transaction by a put, an insert, a txn or a delete."""
+    batches: dict[str, Spread] = {}
+    """Replaces ``batch`` for some of those operations."""
     reads: Spread = 1
     """Keys read by a txn."""
     rows: Spread = 100
@@ -135,6 +162,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Also measure disk usage after deleting half the keys."""
     decided_by: Literal["rate", "p50_us", "p99_us", "open_ms", "disk_mb"] = "rate"
     """The metric that determines the winner."""
+    written: dict[str, Any] = {}
+    """Replaces some of the ``WRITTEN_FIELDS`` for writes."""
+    prefixes: tuple[Workload, ...] = ()
+    """Sets of keys with their own data and calls; see ``with_prefixes``."""
 
     def __post_init__(self) -> None:
         if unknown := set(self.mix) - set(OPERATIONS):
@@ -148,6 +179,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             raise ValueError(f"skew must be above 0, and at most {SKEW_MAX}")
         if ("renew" in self.mix or self.leased) and not self.leases:
             raise ValueError("renew and leased require leases = N")
+        if unknown := set(self.written) - set(WRITTEN_FIELDS):
+            raise ValueError(_unknown("field of written", min(unknown), WRITTEN_FIELDS))
 
     def _check_sizes(self) -> None:
         for name in SPREADS:
@@ -157,10 +190,17 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
                 raise ValueError(f"{name} must be at least 1")
         if smallest(self.key_bytes) < 16 or smallest(self.value_bytes) < 0:
             raise ValueError("key_bytes must be at least 16, value_bytes at least 0")
-        if largest(self.batch) > min(BATCH_MAX, self.keys):
+        for kind, batch in self.batches.items():
+            if kind not in BATCHED:
+                raise ValueError(_unknown("operation in batches", kind, BATCHED))
+            check_spread("batches", batch)
+            if smallest(batch) < 1:
+                raise ValueError("batches must be at least 1")
+        if self.batch_max > min(BATCH_MAX, self.keys):
             raise ValueError(f"batch must not exceed {BATCH_MAX} or the number of keys")
         # By default, a server allows 128 operations in a transaction.
-        if "txn" in self.mix and largest(self.batch) + largest(self.reads) > 128:
+        txn_operations = largest(self.batch_of("txn")) + largest(self.reads)
+        if "txn" in self.mix and txn_operations > 128:
             raise ValueError("batch and reads must not add up to more than 128")
         if self.range_keys and self.range_keys < smallest(self.rows):
             raise ValueError("range_keys must be 0, or at least rows")
@@ -168,6 +208,47 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def uses(self, *kinds: str) -> bool:
         """Return True if any of these operations has a weight."""
         return any(map(self.mix.get, kinds))
+
+    @property
+    def key_sets(self) -> tuple[Workload, ...]:
+        """The prefixes, or the workload itself if it has none."""
+        return self.prefixes or (self,)
+
+    @property
+    def for_writes(self) -> Workload:
+        """The workload with the fields that apply to its writes."""
+        fields = self.written
+        if "choice" in fields:  # The parameters of another choice do not carry over.
+            fields = {name: DEFAULTS[name] for name in POPULARITY_FIELDS} | fields
+        return replace(self, written={}, **fields)
+
+    def batch_of(self, kind: str) -> Spread:
+        return self.batches.get(kind, self.batch) if kind in BATCHED else 1
+
+    @property
+    def batch_max(self) -> int:
+        return max(map(largest, (self.batch, *self.batches.values())))
+
+    def weight_in_keys(self, *kinds: str) -> float:
+        """Return the weight of these operations, times the keys in their batches."""
+        return sum(
+            each.mix.get(kind, 0) * mean(each.batch_of(kind))
+            for each in self.key_sets
+            for kind in kinds
+        )
+
+    @property
+    def stored_bytes_per_call(self) -> float:
+        """The size of the keys and values that the average call writes."""
+        size = sum(
+            each.weight_in_keys(*STORING) * each.for_writes.pair_bytes
+            for each in self.key_sets
+        )
+        return size / sum(self.mix.values())
+
+    @property
+    def has_leased_keys(self) -> bool:
+        return any(each.leased or each.for_writes.leased for each in self.key_sets)
 
     @property
     def writes(self) -> bool:
@@ -196,19 +277,86 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def data(self) -> str:
         """A description of the initial data; equal for workloads that can share it."""
-        return repr([getattr(self, name) for name in DATA_FIELDS])
+        fields = [getattr(each, name) for each in self.key_sets for name in DATA_FIELDS]
+        # Writes of another kind leave other data behind.
+        return repr([fields, [each.written for each in self.key_sets]])
+
+    @property
+    def keys_min(self) -> int:
+        """The fewest keys with which the calls find theirs, in any order of arrival."""
+        if not self.uses("take", "delete"):
+            return self.batch_max
+        # Half of the keys always stay, and must outnumber those of unfinished calls.
+        return 4 * self.clients * self.batch_max
 
     def resized(self, size_bytes: int) -> Workload:
         """Return the workload with the number of keys that gives this much data."""
         keys = int(size_bytes // self.pair_bytes)
-        if keys < largest(self.batch):
+        if keys < self.batch_max:
             raise UsageError(
                 f"workload {self.name} needs a larger --size for its values"
             )
-        return replace(self, keys=keys)
+        return self.with_keys(keys)
+
+    def with_keys(self, keys: int) -> Workload:
+        """Return the workload with about this many keys. Prefixes keep their shares."""
+        if not self.prefixes:
+            return replace(self, keys=keys)
+        scaled = []
+        for prefix in self.prefixes:
+            fewest = min(prefix.keys, prefix.keys_min)
+            share = round(prefix.keys * keys / self.keys)
+            scaled.append(replace(prefix, keys=max(share, fewest)))
+        return self.with_prefixes(scaled)
+
+    def with_mix(self, mix: dict[str, float]) -> Workload:
+        """Return other calls on the same data. Each key of a prefix gets its share."""
+        if not self.prefixes:
+            return replace(self, mix=mix)
+        return self.with_prefixes(
+            [
+                replace(each, mix={kind: mix[kind] * each.keys for kind in mix})
+                for each in self.prefixes
+            ]
+        )
+
+    def with_prefixes(self, prefixes: Sequence[Workload]) -> Workload:
+        """Return the workload with these prefixes, and with their totals as its fields.
+
+        The prefixes share the store's leases and clients.
+        """
+        shared = {"leases": self.leases, "clients": self.clients}
+        mix: Counter[str] = Counter()
+        for prefix in prefixes:
+            mix.update(prefix.mix)
+        keys = sum(prefix.keys for prefix in prefixes)
+        batches = [
+            (each.batch_of(kind), each.mix.get(kind, 0))
+            for each in prefixes
+            for kind in BATCHED
+        ]
+        totals = {
+            "mix": dict(mix),
+            "keys": keys,
+            "key_bytes": blend([(each.key_bytes, each.keys) for each in prefixes]),
+            "value_bytes": blend([(each.value_bytes, each.keys) for each in prefixes]),
+            "leased": sum(each.leased * each.keys for each in prefixes) / keys,
+            "batch": blend(batches) if any(weight for _, weight in batches) else 1,
+        }
+        fields = {name: DEFAULTS[name] for name in PREFIX_FIELDS} | totals
+        own = tuple(replace(prefix, **shared) for prefix in prefixes)
+        return replace(self, prefixes=own, **fields)
+
+    def only(self, prefix: Workload) -> Workload:
+        """Return the workload of a store that has nothing but one of the prefixes."""
+        fields = {name: getattr(prefix, name) for name in PREFIX_FIELDS}
+        needs_leases = prefix.has_leased_keys or "renew" in prefix.mix
+        leases = self.leases if needs_leases else 0
+        return replace(self, prefixes=(), leases=leases, **fields)
 
 
 FIELD_TYPES = {field.name: field.type for field in msgspec.structs.fields(Workload)}
+DEFAULTS = msgspec.structs.asdict(Workload(mix={"get": 1}))
 
 
 def builtin_workloads() -> dict[str, Workload]:
@@ -254,21 +402,31 @@ def parse_workload(text: str) -> Workload:
 
 def to_toml(workload: Workload) -> str:
     """Format a workload as TOML, omitting default values."""
-    fields: Mapping[str, Any] = msgspec.to_builtins(workload)
-    defaults = msgspec.to_builtins(Workload(mix={"get": 1}))
-    lines = [
+    if not workload.prefixes:
+        weights = [f"{name} = {_format(each)}" for name, each in workload.mix.items()]
+        lines = [*_lines(workload, FIELD_TYPES), "", "[mix]", *weights]
+        return "\n".join(lines) + "\n"
+    own = [name for name in FIELD_TYPES if name not in PREFIX_FIELDS]
+    lines = _lines(workload, own)
+    for prefix in workload.prefixes:
+        lines += ["", "[[prefixes]]", *_lines(prefix, ("title", *PREFIX_FIELDS))]
+        lines.append(f"mix = {_format(prefix.mix)}")
+    return "\n".join(lines) + "\n"
+
+
+def _lines(workload: Workload, names: Collection[str]) -> list[str]:
+    return [
         f"{name} = {_format(value)}"
-        for name, value in fields.items()
-        if name not in ("mix", "name") and value != defaults[name]
+        for name in names
+        if name not in ("mix", "name", "prefixes")
+        and (value := getattr(workload, name)) != DEFAULTS[name]
     ]
-    weights = [f"{name} = {_format(weight)}" for name, weight in workload.mix.items()]
-    return "\n".join([*lines, "", "[mix]", *weights]) + "\n"
 
 
 def _format(value: object) -> str:
     if isinstance(value, dict):
-        weights = (f"{size} = {_format(weight)}" for size, weight in value.items())
-        return f"{{ {', '.join(weights)} }}"
+        items = (f"{name} = {_format(item)}" for name, item in value.items())
+        return f"{{ {', '.join(items)} }}"
     if isinstance(value, list | tuple):
         return "[\n" + "".join(f"    {_format(item)},\n" for item in value) + "]"
     if isinstance(value, float):
@@ -291,6 +449,10 @@ def _normalize(fields: Mapping[str, Any]) -> dict[str, Any]:
             raise ValueError(_unknown("field", name, FIELD_TYPES))
         if name == "mix" and isinstance(value, dict):
             normal[name] = _normalize_mix(value)
+        elif name == "written" and isinstance(value, dict):
+            normal[name] = _normalize(value)
+        elif name == "batches" and isinstance(value, dict):
+            normal[name] = _normalize_batches(value)
         elif name in SPREADS and isinstance(value, str | dict):
             normal[name] = parse_spread(name, value)
         else:
@@ -315,6 +477,13 @@ def _normalize_mix(table: Mapping[str, Any]) -> dict[str, Any]:
     return {kind: parse_weight("mix", weight) for kind, weight in weights.items()}
 
 
+def _normalize_batches(table: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        kind: parse_spread("batch", batch) if isinstance(batch, str | dict) else batch
+        for kind, batch in _fold_keys(table).items()
+    }
+
+
 def _parse_text(name: str, text: str) -> object:
     kind = FIELD_TYPES[name]
     if name == "notes":
@@ -331,14 +500,47 @@ def _parse_text(name: str, text: str) -> object:
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:
     try:
-        workload = msgspec.convert(_normalize(fields), Workload)
-        for name, limit in LIMITS.items():
-            if not 0 <= largest(getattr(workload, name)) <= limit:
-                raise ValueError(f"{name} must not be negative, or above {limit:,}")
-        _check_choice(workload)
+        normal = _normalize(fields)
+        return _build_prefixed(normal) if "prefixes" in normal else _build(normal)
     except (msgspec.ValidationError, ValueError) as exc:
         raise UsageError(f"{source}, workload {fields['name']!r}: {exc}") from exc
+
+
+def _build(fields: Mapping[str, Any]) -> Workload:
+    workload = msgspec.convert(fields, Workload)
+    # The values of ``written`` have no types of their own.
+    msgspec.convert({**fields, **workload.written}, Workload)
+    for load in workload, workload.for_writes:
+        _check_limits(load)
+        _check_choice(load)
     return workload
+
+
+def _build_prefixed(fields: dict[str, Any]) -> Workload:
+    tables = msgspec.convert(fields.pop("prefixes"), list[dict[str, Any]])
+    if not 1 <= len(tables) <= PREFIXES_MAX:
+        raise ValueError(f"give 1 to {PREFIXES_MAX} tables named [[prefixes]]")
+    if misplaced := fields.keys() & PREFIX_FIELDS:
+        raise ValueError(f"move {min(misplaced)} into each of the [[prefixes]]")
+    store = _build({**fields, "mix": {"get": 1}})
+    prefixes = []
+    for number, table in enumerate(tables, 1):
+        try:
+            own = _normalize(table)
+            if misplaced := own.keys() - {"title", *PREFIX_FIELDS}:
+                raise ValueError(f"move {min(misplaced)} above the first [[prefixes]]")
+            prefixes.append(_build({**own, "leases": store.leases}))
+        except (msgspec.ValidationError, ValueError) as exc:
+            raise ValueError(f"prefix {number}: {exc}") from exc
+    workload = store.with_prefixes(prefixes)
+    _check_limits(workload)
+    return workload
+
+
+def _check_limits(load: Workload) -> None:
+    for name, limit in LIMITS.items():
+        if not 0 <= largest(getattr(load, name)) <= limit:
+            raise ValueError(f"{name} must not be negative, or above {limit:,}")
 
 
 def _check_choice(load: Workload) -> None:
