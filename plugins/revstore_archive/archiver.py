@@ -5,25 +5,30 @@ committed entries after it, in numbered *segments*. The member's own thread only
 entries to a queue in memory, the *backlog*. Five other threads do all I/O, so a slow
 bucket never delays a write:
 
-===========  =====================  ===================================================
-worker       module                 job
-===========  =====================  ===================================================
-segments     ``segments.py``        on the leader, upload the backlog's entries
-bases        ``bases.py``           on the leader, upload base backups
-maintenance  ``maintenance.py``     on the leader, read uploads back; merge and expire
-times        ``commit_times.py``    save the entries' commit times on the local disk
-audit        ``follower_check.py``  on a follower, check that the leader archives
-===========  =====================  ===================================================
+==============  =====================  ================================================
+worker          module                 job
+==============  =====================  ================================================
+segments        ``segments.py``        on the leader, upload the backlog's entries
+bases           ``bases.py``           on the leader, upload base backups
+maintenance     ``maintenance.py``     on the leader, read uploads back; merge; expire
+times           ``commit_times.py``    save the entries' commit times on the local disk
+follower_check  ``follower_check.py``  on a follower, see that the leader archives
+==============  =====================  ================================================
 
-A successful upload does not prove that a restore would work: the base backup may be
-unfinished, or the bucket may have lost it. So the metrics and the shutdown count
-uploads only once the maintenance worker's check has passed.
+Three checks compare a member with the archive:
 
-Before a member serves or uploads, ``start_check.py`` stops it if its data is older than
-the archive's.
+- The *start check*, on every member (``start_check.py``): is our data older than the
+  archive's, as after a rollback of the disk? If so, the member stops.
+- The *read-back*, on the leader: can the newest base and the segments after it be read?
+  A successful upload does not prove that: the base may be unfinished, or the bucket may
+  have lost it. So uploads count as *restorable* only once a read-back has passed.
+- The *follower check*: do recent writes arrive in the archive? They do not if the
+  leader lacks ``--archive``, and that leader would report nothing.
 """
 
 from __future__ import annotations
+
+from collections.abc import Collection
 
 from revstore.interfaces.listener import CommittedBatch, Feed, Listener, Measurement
 from revstore.interfaces.plugin_tools import get_logger
@@ -75,8 +80,8 @@ class Archiver(Listener):
         retention = Retention(options, stopwatch)
         self._maintenance = Maintenance(options, self._bases, retention, self._current)
         self._follower_check = FollowerCheck(options, feed, self._backlog)
-        # A step returns True if it has more to do at once. A failed base or check costs
-        # more than other attempts, so ``slowness`` multiplies their longest back-off.
+        # A step returns True if it has more to do at once. A failed base or read-back
+        # costs more than other attempts, so ``slowness`` lengthens their back-off.
         self.workers = {
             "segments": Worker("archive", self._step_segments),
             "bases": Worker("archive-bases", self._step_bases, slowness=6),
@@ -84,8 +89,16 @@ class Archiver(Listener):
                 "archive-maintenance", self._step_maintenance, slowness=6
             ),
             "times": Worker("archive-times", self._step_commit_times),
-            "audit": Worker("archive-audit", self._step_follower_check),
+            "follower_check": Worker("archive-follower-check", self._step_follower),
         }
+        self._metrics = _Metrics(
+            feed,
+            self._backlog,
+            segments,
+            self._maintenance,
+            self._follower_check,
+            self.workers.values(),
+        )
         for worker in self.workers.values():
             worker.start()
 
@@ -120,7 +133,8 @@ class Archiver(Listener):
         self._commit_times.save()
         return False
 
-    def _step_follower_check(self, is_draining: bool) -> bool:
+    def _step_follower(self, is_draining: bool) -> bool:
+        # A leader runs the start check on the segments worker, before it uploads.
         self._start_check.run_on_follower()
         return self._follower_check.step(is_draining)
 
@@ -128,13 +142,13 @@ class Archiver(Listener):
         return self._start_check.may_serve()
 
     def on_committed(self, batch: CommittedBatch) -> None:
-        # ``shared_revision`` serves only the message "the archive has revisions N to M,
-        # which this store lacks". Say that we uploaded up to revision 90, and then
-        # another leader committed 91 to 100. It may have uploaded them too, and we do
-        # have them, so N must be 101. ``late_count`` counts the entries that another
-        # leader or an earlier process committed. An empty batch is a Raft snapshot.
+        # Track the highest revision that this store's own uploads can have reached. We
+        # have uploaded up to 90, and then another leader commits 91 to 100. It may have
+        # uploaded those, so the limit rises to 100. That applies to any entries from
+        # another leader or an earlier process (``late_count``), and to a Raft snapshot
+        # (an empty batch).
         if batch.late_count or not batch.entries:
-            self._backlog.shared_revision = batch.end.revision
+            self._backlog.own_revision_max = batch.end.revision
         for dated in self._commit_times.with_saved_times(batch):
             self._backlog.add(dated)
 
@@ -142,17 +156,80 @@ class Archiver(Listener):
         """Keep the backlog in the log, so that a restart can read it again."""
         return self._backlog.start_index + 1
 
-    def _lag_s(self) -> float:
+    def _lasting_failures(self) -> int:
+        """Count the non-transient failures to upload a base or to read uploads back."""
+        return sum(
+            self.workers[name].lasting_failures for name in ("bases", "maintenance")
+        )
+
+    def metrics(self) -> list[Measurement]:
+        return self._metrics.collect()
+
+    def drain(self) -> bool:
+        """Return True once shutdown need not wait for the archive any longer.
+
+        It waits for the last segment, and then for a read-back to pass, because
+        segments are of no use without a base backup. A failure that a retry will not
+        cure ends the wait.
+        """
+        if self._failures_at_drain is None:
+            self._failures_at_drain = self._lasting_failures()
+            self._bases.is_closing = True
+            for worker in self.workers.values():
+                worker.hurry()
+        if not self.workers["segments"].drain():
+            return False
+        state = self._current()
+        awaits_read_back = state is not None and not state.is_restorable
+        has_failed = self._lasting_failures() > self._failures_at_drain
+        return not awaits_read_back or has_failed
+
+    def close(self) -> None:
+        self._is_closed = True
+        for worker in self.workers.values():
+            worker.close()
+        self._segments.uploads.close()
+        self._commit_times.close()
+        # The start check has stopped the member and said why, so do not warn again.
+        if self._start_check.has_stopped_member:
+            return
+        # A deposed leader reports no lag, but may not have finished its last upload.
+        has_unsent = self._segments.writer_state and self._backlog.waiting_since_us
+        if self._metrics.lag_s() or has_unsent:
+            LOG.warn(
+                "stopped before everything was archived; the next start continues",
+                url=self._options.archive.url,
+            )
+
+
+class _Metrics:
+    """Derives the ``revstore_archive_*`` metrics from the workers' state."""
+
+    def __init__(
+        self,
+        feed: Feed,
+        entries: backlog.Backlog,
+        segments: SegmentUploader,
+        maintenance: Maintenance,
+        follower_check: FollowerCheck,
+        workers: Collection[Worker],
+    ) -> None:
+        self._feed = feed
+        self._backlog = entries
+        self._segments = segments
+        self._maintenance = maintenance
+        self._follower_check = follower_check
+        self._workers = workers
+
+    def lag_s(self) -> float:
         """Return the age of the oldest change that is not known to be restorable.
 
-        ===========================  ================================================
-        member                       the age counts from
-        ===========================  ================================================
-        leader, its check passed     the oldest client request that awaits its upload
-        leader, no check passed yet  that request or, if earlier, the start of the
-                                     wait for a check, such as its election
-        follower                     a change that it did not find in the archive
-        ===========================  ================================================
+        A leader is elected at 10:00, and uploads every write at once. Its first
+        read-back passes at 10:05. Until then, the lag counts from 10:00, which is
+        ``unchecked_since_us``. After that, it counts from the oldest client request
+        that awaits its upload.
+
+        On a follower, it counts from a change that the follower check did not find.
         """
         if self._feed.is_leader():
             segments = self._segments
@@ -169,22 +246,15 @@ class Archiver(Listener):
         # Zero means that nothing is missing, so avoid it even if the clock went back.
         return max(now_us() - since_us, 1) / 1e6
 
-    def _lasting_failures(self) -> int:
-        """Count the non-transient failures to upload a base or to read uploads back."""
-        return sum(
-            self.workers[name].lasting_failures for name in ("bases", "maintenance")
-        )
-
-    def metrics(self) -> list[Measurement]:
+    def collect(self) -> list[Measurement]:
         # Read the lag first. Other threads upload meanwhile, and a lag of 0 must not be
         # reported together with an older revision.
-        lag_s = self._lag_s()
+        lag_s = self.lag_s()
         segments = self._segments
         state = segments.writer_state
         last = state.tail.header if state else None
         base = state.base if state else None
-        has_passed_check = state is not None and state.unchecked_since_us is None
-        restorable = last if has_passed_check else None
+        restorable = last if state and state.is_restorable else None
         # Until this process has uploaded, the last entry's time is the best estimate.
         uploaded_us = (segments.last_upload_us or last.time_us) if last else 0
         values = {
@@ -209,48 +279,14 @@ class Archiver(Listener):
             ),
             "failures_total": (
                 "Failed attempts.",
-                sum(worker.failures for worker in self.workers.values())
+                sum(worker.failures for worker in self._workers)
                 + self._follower_check.misses,
             ),
+            # All that needs an alert: entries that were never uploaded, a timeline that
+            # conflicts with ours, and uploads that a read-back found lost or damaged.
             "gaps_total": (
-                "Gaps and holes that this process has found.",
+                "Gaps, conflicting timelines and damage that this process has found.",
                 segments.takeover.warnings.gaps + self._maintenance.damage_count,
             ),
         }
         return [Measurement(f"revstore_archive_{n}", *v) for n, v in values.items()]
-
-    def drain(self) -> bool:
-        """Return True once shutdown need not wait for the archive any longer.
-
-        It waits for the last segment, and then for the maintenance worker's check,
-        because segments are of no use without a base backup. A failure that a retry
-        will not cure ends the wait.
-        """
-        if self._failures_at_drain is None:
-            self._failures_at_drain = self._lasting_failures()
-            self._bases.is_closing = True
-            for worker in self.workers.values():
-                worker.hurry()
-        if not self.workers["segments"].drain():
-            return False
-        state = self._current()
-        awaits_check = state is not None and state.unchecked_since_us is not None
-        has_failed = self._lasting_failures() > self._failures_at_drain
-        return not awaits_check or has_failed
-
-    def close(self) -> None:
-        self._is_closed = True
-        for worker in self.workers.values():
-            worker.close()
-        self._segments.uploads.close()
-        self._commit_times.close()
-        # The start check has stopped the member and said why, so do not warn again.
-        if self._start_check.has_stopped_member:
-            return
-        # A deposed leader reports no lag, but may not have finished its last upload.
-        has_unsent = self._segments.writer_state and self._backlog.waiting_since_us
-        if self._lag_s() or has_unsent:
-            LOG.warn(
-                "stopped before everything was archived; the next start continues",
-                url=self._options.archive.url,
-            )

@@ -25,12 +25,7 @@ from revstore.interfaces.listener import CommittedBatch, LogPosition
 from revstore.interfaces.plugin_tools import native
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.types import Entry, EntryType
-from revstore_archive.headers import (
-    SegmentBody,
-    SegmentHeader,
-    payloads,
-    without_logins,
-)
+from revstore_archive.headers import SegmentBody, SegmentHeader
 from revstore_archive.times import now_us
 
 BYTES_MAX = 64 << 20
@@ -48,6 +43,10 @@ LOG_BATCH_BYTES = 1 << 20
 UNKNOWN_REVISION = 0
 """Stands for the revision at the end of a batch that was read from the Raft log after a
 restart. The log stores no revisions.
+"""
+AUTHENTICATE_TAG = b"\xa2\x3f"
+"""The protobuf tag of ``InternalRaftRequest.authenticate``. A request without these
+bytes is not a login, and need not be parsed.
 """
 
 
@@ -78,11 +77,11 @@ class Backlog:
         self.start_index = start.index
         """The index before the first entry."""
         self.end = start
-        self.shared_revision = start.revision
-        """The highest revision that any member of this store may have uploaded.
+        self.own_revision_max = start.revision
+        """The highest revision that this store's own uploads can have reached.
 
-        It is only for messages. If it is 80, and the archive has other writes up to
-        100, they say that this store lacks "at least revisions 81 to 100".
+        If it is 80, and the archive goes up to 100, then 81 to 100 are another store's
+        writes. It serves only to name those revisions in warnings and errors.
         """
         self.keep_after: int | None = None
         """If set, the entries after this index are kept even once uploaded.
@@ -302,6 +301,25 @@ def batches_from_log(
 
 def is_request(entry: Entry) -> bool:
     return bool(entry.data) and entry.type is EntryType.NORMAL
+
+
+def payloads(entries: Sequence[Entry]) -> list[bytes]:
+    """Return ``SegmentBody.requests``: for each entry, the data to replay, or b""."""
+    normal = EntryType.NORMAL
+    return without_logins([e.data if e.type is normal else b"" for e in entries])
+
+
+def without_logins(data: list[bytes]) -> list[bytes]:
+    """Blank the logins: they have a live auth token, and a restore needs none."""
+    tag = AUTHENTICATE_TAG
+    return [b"" if tag in each and _is_login(each) else each for each in data]
+
+
+def _is_login(data: bytes) -> bool:
+    try:
+        return InternalRaftRequest.FromString(data).HasField("authenticate")
+    except DecodeError:
+        return False
 
 
 def _first_request_time(batch: CommittedBatch, after: int) -> int | None:

@@ -135,8 +135,8 @@ class BaseUploader:
             return True
         if state is None:
             return False
-        # ``unchecked_since_us`` is None once ``maintenance.py`` has read the base back.
-        has_passed_check = state.base is not None and state.unchecked_since_us is None
+        # ``is_restorable`` is True once ``maintenance.py`` has read the base back.
+        has_passed_check = state.base is not None and state.is_restorable
         if has_passed_check and state.base is self._uploaded:
             # The bucket has kept our last base, so the back-off ends.
             self._not_before = -inf

@@ -340,7 +340,7 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     parent = start.origin.parent
     # If B had written 51 to 55 before it began to archive, neither the parent nor the
     # segments would have those. A leader sets one of these fields only if it did not.
-    begins_with_parent = parent is not None and (parent.is_start or parent.bumped_to)
+    begins_with_parent = parent is not None and (parent.is_start or parent.jumped_to)
     if not begins_with_parent:
         return []
     stand_in = BaseHeader(

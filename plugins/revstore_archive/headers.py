@@ -7,51 +7,55 @@ entries after them. ``objects.py`` shows how a header and a body are stored.
 Each segment's header repeats all that is known about its timeline, because older
 segments expire. Times are Unix microseconds.
 
-The field names are part of the format. A field can be added if it has a default, which
-stands for the objects that lack it. Readers ignore the fields that they do not know, so
-members of two releases can take turns as the leader.
+A restored store may *jump*, as with etcd's ``--bump-revision``: it is restored to
+revision 50, and goes on at 1000, above all that clients have seen. ``SegmentHeader.jump``
+is the record of that. Two other fields may have the 1000 too, for other purposes:
+``Parent.jumped_to`` and ``Origin.revision``. They are fixed when the timeline starts, and
+the jump may come later. Older headers have only those two.
+
+The stored field names are part of the format. A field can be added if it has a default,
+which stands for the objects that lack it. Readers ignore the fields that they do not
+know, so members of two releases can take turns as the leader.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import msgspec
-from google.protobuf.message import DecodeError
 
 from revstore.interfaces.listener import Deployment, LogPosition, StateHashes
 from revstore.interfaces.recoveries import Recoveries
-from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.types import Entry, EntryType
-
-AUTHENTICATE_TAG = b"\xa2\x3f"
-"""The protobuf tag of ``InternalRaftRequest.authenticate``. A request without these
-bytes is not a login, and need not be parsed.
-"""
 
 
 class Parent(msgspec.Struct, frozen=True):
-    """The archived state that a store was restored to; by default, an empty store."""
+    """The archived state that a store was restored to; by default, an empty store.
+
+    Store B is restored from store A's revision 50, uploads a few segments, and is lost
+    before its first base backup is complete. To get B's writes back, a reader *repeats
+    the restore*: it rebuilds A's revision 50, changes it as B's restore did, and replays
+    B's segments on that (``reader.py``).
+
+    That works only if B's segments begin with its very first write. If so, B sets either
+    ``is_start`` or ``jumped_to``.
+    """
 
     span: str = ""
     index: int = 0
     revision: int = 1
     was_newest: bool = False
-    """True if the restore had no target, so it was meant to lose no write."""
+    """True if the restore asked for the newest state, so it was meant to lose no write."""
     is_start: bool = False
-    """True if the store began to archive at exactly this state, before any write. Until
-    its first base backup is complete, a reader can restore this state in its place.
-    """
+    """True if the restore can be repeated, and B's segments begin at ``revision``."""
     drops_nospace: bool = False
-    """True if the restore cleared NOSPACE alarms. A reader that repeats it must too."""
-    bumped_to: int = 0
-    """Set instead of ``is_start`` if the restore also raised the revision. It is 1000
-    if revision 50 was restored, and the store went on at 1000. A reader that repeats
-    the restore must raise the revision too.
+    """True if the restore cleared NOSPACE alarms, so a repetition must clear them too."""
+    jumped_to: int = msgspec.field(default=0, name="bumped_to")
+    """1000 if the restore can be repeated, and B's segments begin after a jump to 1000.
+
+    A repetition must then jump too. 0 does not mean that the store never jumped: see
+    ``SegmentHeader.jump`` for that.
     """
     is_automatic: bool | None = None
     """True if the restore was by ``--restore-if-empty``. It is None in headers that lack
-    the field; their restore counts as automatic if ``bumped_to`` is set.
+    the field; their restore counts as automatic if ``jumped_to`` is set.
 
     ``start_check.py`` uses it to tell a store's replacement from a trial restore.
     """
@@ -66,8 +70,9 @@ class Origin(msgspec.Struct, frozen=True):
     family: str = ""
     """A random ID, which B inherits from A. Unrelated stores have different ones."""
     revision: int = 0
-    """The last revision that the store inherited rather than wrote: 50, unless the
-    restore raised it. It is 0 only in headers that lack an origin.
+    """The last revision that the store inherited rather than wrote: 50, or 1000 if the
+    timeline begins right after a jump to 1000. Without a known restore, it is the first
+    base backup's revision. It is 0 only in headers that lack an origin.
     """
     seen: tuple[str, int] | None = None
     """Where the previous timeline, A's, ended when B's started: its last span, and the
@@ -128,19 +133,20 @@ class SegmentHeader(msgspec.Struct, frozen=True):
     Use ``is_from_cluster``, which covers that case.
     """
     has_etcd_rules: bool = False
-    """True if the entries were applied by etcd's rules, not by revstore's legacy ones.
+    """False if the entries were applied as early releases of revstore did, which differs
+    from etcd in a few cases (docs/design/apply-rules.md).
 
-    A restore ignores it. But an older release may become the leader and merge these
-    segments, and that release chooses the merged file's format by this field.
+    A restore ignores it. It is kept for a leader that runs release 0.6.0. When that
+    combines small segments into one object, it chooses the format by this field.
     """
     deployment: Deployment | None = None
     """The installation that writes the timeline. A writer that does not know the field
     drops it, so it can be None even after segments that have it.
     """
-    skipped: tuple[int, int] | None = None
-    """Set if the store's restore raised the revision. ``(50, 1000)`` means that it was
-    restored to revision 50, and jumped to 1000 to get above all that clients had seen.
-    Revisions 51 to 999 never existed in it.
+    jump: tuple[int, int] | None = msgspec.field(default=None, name="skipped")
+    """``(50, 1000)`` if the store was restored to revision 50, and jumped to 1000.
+    Revisions 51 to 999 never existed in it. Each header takes this from the store's own
+    record of its restores, so it is preferred to ``Parent.jumped_to``.
     """
     chosen_at: float | None = None
     """The Unix time, in seconds, at which an operator last started this store with a
@@ -151,24 +157,22 @@ class SegmentHeader(msgspec.Struct, frozen=True):
 
     @property
     def jumped_to(self) -> int:
-        """The revision after the jump in ``skipped``, or 0 if there was none."""
-        return self.skipped[1] if self.skipped else 0
+        """The revision after the jump, or 0 if none is recorded."""
+        return self.jump[1] if self.jump else 0
 
-    def has_skipped(self, revision: int) -> bool:
-        if self.skipped is None:
+    def jumped_over(self, revision: int) -> bool:
+        if self.jump is None:
             return False
-        restored, jumped_to = self.skipped
+        restored, jumped_to = self.jump
         return restored < revision < jumped_to
 
     def with_recoveries(self, recoveries: Recoveries) -> SegmentHeader:
-        """Fill in ``skipped`` and ``chosen_at`` from the store's own record."""
+        """Fill in ``jump`` and ``chosen_at`` from the store's own record."""
         restore = recoveries.last_restore
-        skipped = None
+        jump = None
         if restore is not None and restore.skipped:
-            skipped = restore.revision, restore.jumped_to
-        return msgspec.structs.replace(
-            self, skipped=skipped, chosen_at=recoveries.chosen_at
-        )
+            jump = restore.revision, restore.jumped_to
+        return msgspec.structs.replace(self, jump=jump, chosen_at=recoveries.chosen_at)
 
     @property
     def is_from_cluster(self) -> bool:
@@ -228,7 +232,7 @@ class BaseHeader(msgspec.Struct, frozen=True):
 
     @property
     def is_stand_in(self) -> bool:
-        """True if there is no such backup, and a restore rebuilds ``Origin.parent``.
+        """True if there is no such backup, and a reader rebuilds the ``Parent`` instead.
 
         ``catalog.py`` makes up such a header for a timeline whose first base is not
         complete. It has no parts and no hashes, and is never stored.
@@ -241,22 +245,3 @@ class PartHeader(msgspec.Struct, frozen=True):
 
     Unknown fields are ignored, so it also serves to open an object of any kind.
     """
-
-
-def payloads(entries: Sequence[Entry]) -> list[bytes]:
-    """Return ``SegmentBody.requests``: for each entry, the data to replay, or b""."""
-    normal = EntryType.NORMAL
-    return without_logins([e.data if e.type is normal else b"" for e in entries])
-
-
-def without_logins(data: list[bytes]) -> list[bytes]:
-    """Blank the logins: they have a live auth token, and a restore needs none."""
-    tag = AUTHENTICATE_TAG
-    return [b"" if tag in each and _is_login(each) else each for each in data]
-
-
-def _is_login(data: bytes) -> bool:
-    try:
-        return InternalRaftRequest.FromString(data).HasField("authenticate")
-    except DecodeError:
-        return False

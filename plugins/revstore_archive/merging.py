@@ -24,9 +24,10 @@ import msgspec
 from msgspec.structs import replace
 
 from revstore.errors import ConfigError
+from revstore_archive.backlog import without_logins
 from revstore_archive.chain import Chain
 from revstore_archive.downloads import prefetch
-from revstore_archive.headers import SegmentBody, SegmentHeader, without_logins
+from revstore_archive.headers import SegmentBody, SegmentHeader
 from revstore_archive.objects import DamagedObjectError
 from revstore_archive.segment_files import (
     Segment,

@@ -160,7 +160,7 @@ def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     for a store that began empty.
 
     ``origin.parent`` describes that first state, and ``revision`` is the store's first.
-    A reader takes this route only if we set ``is_start`` or ``bumped_to`` here.
+    A reader takes this route only if we set ``is_start`` or ``jumped_to`` here.
     """
     parent = origin.parent
     if parent and parent.revision == revision:
@@ -169,5 +169,5 @@ def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
     # the same. It can do so only together with clearing the NOSPACE alarms. So it
     # cannot repeat an older release's restore, which kept them.
     if parent and parent.drops_nospace:
-        parent = replace(parent, bumped_to=revision)
+        parent = replace(parent, jumped_to=revision)
     return replace(origin, revision=revision, parent=parent)

@@ -203,7 +203,7 @@ class TimelineStarter:
     def _warn_of_predecessor(self, predecessor: Predecessor, new: Tail) -> None:
         past, relation = predecessor
         if relation is Relation.DIVERGED:
-            self._warnings.diverged(past, new, self._backlog.shared_revision)
+            self._warnings.diverged(past, new, self._backlog.own_revision_max)
         elif relation is Relation.UNKNOWN:
             self._warnings.unknown_past(past, new)
         elif relation is not Relation.CONTIGUOUS:

@@ -112,7 +112,7 @@ class SpanReader:
         # for an older release's restore, which kept the alarms. If such a restore
         # raised the revision, the span has no placeholder (``new_span.py``).
         if parent.drops_nospace:
-            replayer.repeat_restore(parent.bumped_to or parent.revision)
+            replayer.repeat_restore(parent.jumped_to or parent.revision)
 
     def _parent(self) -> tuple[SpanReader, Parent] | None:
         """Return a reader that can reach the parent, and the parent itself.

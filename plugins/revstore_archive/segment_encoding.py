@@ -9,10 +9,10 @@ from __future__ import annotations
 import msgspec
 
 from revstore.interfaces.listener import Feed
-from revstore_archive.backlog import Backlog, Changes
+from revstore_archive.backlog import Backlog, Changes, payloads
 from revstore_archive.clock_steps import order_times
 from revstore_archive.deployments import deployment_to_record
-from revstore_archive.headers import SegmentBody, SegmentHeader, payloads
+from revstore_archive.headers import SegmentBody, SegmentHeader
 
 
 def encode_segment(

@@ -1,9 +1,13 @@
 """Uploads the leader's committed Raft entries to the archive, a bucket or a directory.
 
 The entries go up in *segments*: objects numbered 0, 1, 2 and so on, in a folder called
-a *span*. The last one is the *tail*. A new leader first finds the tail, or starts a new
-span (``takeover.py``). From then on, it adds a segment whenever ``upload_policy.py``
-says that one is due.
+a *span*. The last one is the *tail*. A restore replays them on a full backup, which
+another thread uploads to the same span. Until their upload, the entries wait in memory,
+in the *backlog*. ``feed`` is the member, as the archive sees it.
+
+A new leader first *takes over*: it finds the tail, or starts a new span
+(``takeover.py``). From then on, it adds a segment whenever ``upload_policy.py`` says
+that one is due.
 
 Raft does not keep a deposed leader away from the bucket, and the bucket has no lock. So
 two members may upload at once. That is safe for two reasons:
@@ -48,14 +52,14 @@ LOG = get_logger(__name__)
 
 SEGMENT_BYTES = 8 << 20
 STARTUP_BACKUP_S = 30.0
-"""The time after which the backup that ``SpanStarter`` opens at startup is closed, if
-unused. An open backup keeps old data from being freed.
+"""Every member opens a full backup when it starts, in case it has to begin a span with
+it. An open backup keeps old data from being freed, so it is closed after this time.
 """
 DEPOSED_RETRY_S = 30.0
 """The time for which a deposed leader retries its last upload, unless it is stopping."""
 TAKEOVERS_MAX = 3
-"""The search for the tail is repeated at once if the archive or the member changes
-meanwhile. From this attempt on, ConflictError is raised instead.
+"""A takeover is repeated at once if the archive or the member changes during it. From
+this attempt on, ConflictError is raised instead, so that the worker backs off.
 """
 
 
@@ -94,10 +98,11 @@ class SegmentUploader:
         self._has_conflict = False
         """True if the span no longer ends where we think, so we must look again."""
         self.unchecked_since_us = now_us()
-        """The Unix time from which ``revstore_archive_lag_seconds`` counts.
+        """The Unix time since which this leader has not known its archive to be
+        restorable; usually that of its election. The lag metric counts from it, so it
+        grows even if the takeover never succeeds.
 
-        It applies while there is no ``writer_state``, so that the lag also grows if a
-        leader never gets to upload.
+        While there is a ``writer_state``, its field of the same name applies instead.
         """
         self.last_upload_us = 0
         """The Unix time of the last upload, for the metrics."""
@@ -106,7 +111,7 @@ class SegmentUploader:
         self._takeovers = 0
         """The number of takeovers attempted since the last successful one."""
         self._last_mark: Tail | None = None
-        """Set only if the bucket forbids overwriting; see ``_write_head``."""
+        """The tail at the last ``_write_head``, if the bucket forbids overwriting."""
 
     def step(self, is_draining: bool) -> bool:
         """Take one action; return whether another may be due at once.
@@ -181,6 +186,7 @@ class SegmentUploader:
                 self._stop_writing()
 
     def _stop_writing(self) -> None:
+        """Give up the span. The next upload then needs a takeover."""
         if (state := self.writer_state) is not None:
             self.unchecked_since_us = state.unchecked_since_us or now_us()
             self.writer_state = None
@@ -198,8 +204,9 @@ class SegmentUploader:
         self._starter.close_startup_backup()
         continues_span = first_base is None
         if continues_span:
-            # The backlog may be keeping uploaded entries, in case the archive's volume
-            # was unmounted and comes back. We have found our span, so that can end.
+            # If our span was missing earlier, as on an unmounted volume, the backlog has
+            # kept even uploaded entries, to add them once it is back. We have a span to
+            # continue now, so the backlog may drop them again.
             self._backlog.keep_after = None
         state = self.writer_state
         # Say that our upload of segment 8 succeeded, but the response was lost. The
@@ -223,8 +230,8 @@ class SegmentUploader:
         # Backups expire by an age that each leader counts on from the last header's.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
-        # Used only in warnings and errors about archived revisions that we lack.
-        self._backlog.shared_revision = tail.header.end.revision
+        # Any later revision that turns up in the archive is not from our uploads.
+        self._backlog.own_revision_max = tail.header.end.revision
 
     def _maybe_upload(self, state: WriterState, is_last_chance: bool) -> bool:
         """Upload whatever is due; return whether more may be."""

@@ -159,7 +159,7 @@ def has_target(span: Span, target: Target) -> bool:
     moments = span.moments()
     if target.revision is not None:
         # A store that was restored to revision 50, and jumped to 1000, never had 70.
-        if span.last and span.last.has_skipped(target.revision):
+        if span.last and span.last.jumped_over(target.revision):
             return False
         revisions = [moment.position.revision for moment in moments]
         return bool(span.bases) and revisions[0] <= target.revision <= revisions[-1]
@@ -305,7 +305,7 @@ def _not_archived(spans: list[Span], target: Target) -> ConfigError:
     ranges = [f"{s.moments()[0]} to {s.moments()[-1]}" for s in spans if s.bases]
     lines = [f"{wanted} is not in the archive ({LIST_HINT})"]
     lines += [f"it has {text}" for text in ranges[-RANGES_MAX:]]
-    if any(s.last and s.last.has_skipped(target.revision or 0) for s in spans):
+    if any(s.last and s.last.jumped_over(target.revision or 0) for s in spans):
         lines.append(f"a restore has skipped {wanted}")
     lines += [lacks_base(span) for span in spans[-1:] if not span.bases]
     lines += [problem for span in spans for problem in span.problems]

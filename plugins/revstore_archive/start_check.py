@@ -227,7 +227,7 @@ class StartCheck:
         # An older header lacks the field. The only sign of --restore-if-empty is then
         # that the restore raised the revision.
         if is_automatic is None:
-            is_automatic = bool(restore.bumped_to)
+            is_automatic = bool(restore.jumped_to)
         # A test by hand often has the default URL, localhost, on whichever machine it
         # runs. So sharing that URL counts only for --restore-if-empty.
         if not is_automatic:
@@ -236,7 +236,7 @@ class StartCheck:
             return False
         # A replacement that has taken no writes has nothing that this store lacks.
         # It began at the restored revision, unless the restore raised that.
-        first_revision = header.jumped_to or restore.bumped_to or restore.revision
+        first_revision = header.jumped_to or restore.jumped_to or restore.revision
         if header.end.revision <= first_revision:
             return False
         # If this store wrote after the other had started, the two ran side by side.
@@ -271,7 +271,7 @@ class StartCheck:
         """Return the error message with which the member stops."""
         # Name only revisions that we certainly lack: not those that we may have
         # uploaded ourselves, nor those from before the timeline began.
-        first = max(self._backlog.shared_revision, ahead.header.origin.revision) + 1
+        first = max(self._backlog.own_revision_max, ahead.header.origin.revision) + 1
         last = ahead.header.end.revision
         missing = f"at least revisions {first} to {last}"
         # The range is empty if the missing changes made no revision, as with leases, or

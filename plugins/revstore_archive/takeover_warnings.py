@@ -1,8 +1,11 @@
 """Warns the operator when a new leader cannot simply continue its archive.
 
-``takeover.py`` decides which case applies. A *timeline* is one store's history in the
-archive, a ``Tail`` is its last uploaded segment, and a *gap* is a period that cannot be
-restored. In each method, ``new`` is the segment with which this member has just begun.
+A *timeline* is one store's history in the archive, a ``Tail`` is its last uploaded
+segment, and a *gap* is a period that cannot be restored. In each method, ``new`` is the
+segment with which this member has just begun.
+
+``takeover.py`` reports a gap within a timeline that the leader continues. If the leader
+starts a new timeline, ``new_timeline.py`` decides which of the cases apply.
 """
 
 from __future__ import annotations
@@ -40,14 +43,14 @@ class TakeoverWarnings:
         )
         self.gap(old, new)
 
-    def diverged(self, old: Tail, new: Tail, shared_revision: int) -> None:
+    def diverged(self, old: Tail, new: Tail, own_revision_max: int) -> None:
         """Report a timeline with writes that this store lacks.
 
         Either an operator forced this store to go on without them, or a copy of it has
-        added them. The timeline's revisions above ``shared_revision`` are certainly not
+        added them. The timeline's revisions above ``own_revision_max`` are certainly not
         this store's. Earlier ones may differ too.
         """
-        first = shared_revision + 1
+        first = own_revision_max + 1
         last = old.header.end.revision
         missing = f"at least revisions {first} to {last}"
         # The range is empty if the writes made no revision, as with leases, or if this

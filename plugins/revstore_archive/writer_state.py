@@ -83,5 +83,10 @@ class WriterState:
     """True if another member has continued the span, so this one must stop."""
 
     @property
+    def is_restorable(self) -> bool:
+        """True if the last check of the base and its segments has passed."""
+        return self.unchecked_since_us is None
+
+    @property
     def span(self) -> str:
         return self.tail.span

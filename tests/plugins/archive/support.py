@@ -97,10 +97,10 @@ def running_minio(directory):
         yield port
 
 
-def audit_listings_max(seconds):
+def follower_listings_max(seconds):
     """Return the most LISTs that a follower may make under one leader.
 
-    It looks at its start, in five early audits, and then once in ten minutes. Each look
+    It looks at its start, in five early checks, and then once in ten minutes. Each look
     has four listings.
     """
     return 4 * (6 + seconds / 600)

@@ -8,7 +8,7 @@ from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive import downloads
 from revstore_archive.commit_times import FILE, SPARE_RECORDS
 from tests.plugins.archive.simulation import World, denied
-from tests.plugins.archive.support import audit_listings_max
+from tests.plugins.archive.support import follower_listings_max
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
     print(counts, f"{billed=:.3f} {fetched=} stored={len(world.objects)}")  # noqa: T201
     for follower in "bc":
         assert {kind for actor, kind in counts if actor == follower} == {"GET", "LIST"}
-        assert counts[follower, "LIST"] <= audit_listings_max(seconds)
+        assert counts[follower, "LIST"] <= follower_listings_max(seconds)
     assert 0.95 < billed <= 1.1
     assert fetched <= 500
     assert len(world.objects) <= 500 or not may_delete

@@ -12,7 +12,7 @@ from tests.support.repository import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
-WORKERS = ("segments", "bases", "maintenance", "audit")
+WORKERS = ("segments", "bases", "maintenance", "follower_check")
 
 
 def run(world, seconds, *, writes=True):
@@ -52,7 +52,7 @@ def test_healthy_cluster_is_quiet(interval, tmpfs_path, monkeypatch):
     world.elect(world.members[1])
     run(world, 1800, writes=False)
     assert [member.metric("failures_total") for member in world.members] == [0] * 3
-    assert 0 < world.requests["c", "LIST"] <= 9 * 4  # The start, and eight audits.
+    assert 0 < world.requests["c", "LIST"] <= 9 * 4  # The start, and eight looks.
     assert world.requests["c", "PUT"] == 0
 
 

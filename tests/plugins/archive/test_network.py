@@ -22,7 +22,7 @@ from revstore_archive.segments import SegmentUploader
 from tests.plugins.archive.link import running_link
 from tests.plugins.archive.support import (
     SECRET_KEY,
-    audit_listings_max,
+    follower_listings_max,
     metric,
     metrics_of,
     s3_url,
@@ -457,4 +457,4 @@ def test_billed_requests_of_a_cluster(links, tmp_path, long_run, capsys):
     assert billed <= 1.1 * segments
     for follower in set(links.values()) - {link}:
         assert follower.count("PUT") == 0
-        assert follower.count("LIST") <= audit_listings_max(seconds)
+        assert follower.count("LIST") <= follower_listings_max(seconds)
