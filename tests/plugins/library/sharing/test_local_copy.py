@@ -324,3 +324,17 @@ def test_owner_names_its_pid_despite_the_signature(owner, tmp_path):
     """The error for a locked directory shows the start of the lock file."""
     start = (tmp_path / "lock").read_bytes()[:20]
     assert start.strip() == SharedFiles(tmp_path).owner.read_bytes().strip()
+
+
+@pytest.mark.slow
+def test_stamps_of_a_suspended_owner_arrive_later(tmp_path):
+    """The thread that stands by must not wait for them."""
+    with Sharer(tmp_path) as owner:
+        copy = LocalCopy(SharedFiles(tmp_path))
+        owner.freeze()
+        copy.follow_owner()
+        assert copy.ask(b"key") is None
+        owner.resume()
+        copy.follow_owner(timeout_s=60)
+        assert copy.ask(b"key") is not None
+        copy.close()
