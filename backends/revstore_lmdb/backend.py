@@ -46,6 +46,7 @@ from revstore.interfaces.backend_tools import (
     DirectoryLock,
     check_batch,
     guard_forks,
+    make_immortal,
     survey,
 )
 from revstore.interfaces.plugin_tools import (
@@ -646,6 +647,9 @@ class LmdbBackend(Backend):
             self._closed_reason = FORKED
         self._write_lock = native.RLock()
         self.views.disown(FORKED)
+        # Discarding the parent's copy would delete it, or write to its files.
+        make_immortal(self._rewrite)
+        self._rewrite = None
 
     def _check_open(self) -> None:
         if self._closed_reason:
