@@ -33,7 +33,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore_library.store.txn": "Compare Delete Get Operation Put Txn",
         "revstore_library.store.values": """
             DeleteResult EventType HashResult KeyValue LeaseInfo Position PutResult
-            RangeResult TxnResult WatchBatch WatchCanceled WatchEvent
+            RangeResult StoreSize TxnResult WatchBatch WatchCanceled WatchEvent
         """,
         "revstore_commands.offline.restore": "restore",
     },

@@ -41,6 +41,7 @@ class _MemberOptions(TypedDict, total=False):
     progress_notify_s: float
     auto_compaction_mode: str
     auto_compaction_retention: str | float
+    shrink_after_s: float
     initial_corrupt_check: bool
     corrupt_check_s: float
     compact_hash_check_s: float

@@ -251,6 +251,7 @@ class EmbeddedShell(Inbox):
             return True
         if not self.closing:
             return False
+        replica.shrinking.stop()
         if self._opening is not None:
             return True  # The caller was interrupted; the next start replays the log.
         if not self._jobs.empty() or self._worker_tasks or replica.busy():

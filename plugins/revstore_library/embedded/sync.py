@@ -17,7 +17,7 @@ from revstore.common import native
 from revstore.common.closing import warn_unclosed
 from revstore.common.fork import same_process
 from revstore.common.paths import AnyPath
-from revstore.errors import ApiError, RevstoreError
+from revstore.errors import ApiError, RevstoreError, StorageError
 from revstore.proto import rpc_pb2
 from revstore_library.embedded import jobs
 from revstore_library.embedded.feeds import RenewalFeed, WatchFeed, decode_responses
@@ -28,6 +28,7 @@ from revstore_library.embedded.promises import ThreadPromise
 from revstore_library.embedded.range_feed import RangeFeed
 from revstore_library.embedded.rows import decode_found, decode_pair, decode_pairs
 from revstore_library.embedded.store_thread import EmbeddedShell
+from revstore_library.store import calls
 from revstore_library.store.api_errors import typed_error
 from revstore_library.store.calls import Call
 from revstore_library.store.known_leases import Claim, KnownLeases
@@ -37,7 +38,7 @@ from revstore_library.store.sync.connection import (
     Renewal,
 )
 from revstore_library.store.sync.store import Store
-from revstore_library.store.values import KeyValue
+from revstore_library.store.values import KeyValue, StoreSize
 from revstore_library.store.watch_cursor import WatchItem
 from revstore_member.replica.replica import Replica
 from revstore_member.state.mvcc.reads.query import RangeQuery
@@ -299,6 +300,27 @@ class EmbeddedStore(Store):
         """The latest compacted revision, or -1 before the first compaction."""
         self._shell.check_open()
         return self._head.compact_revision
+
+    def size(self) -> StoreSize:
+        """Return the size of the backend's files, with all writes so far."""
+        self.sync()
+        return self._connection.call(calls.size())
+
+    def shrink(self) -> StoreSize:
+        """Return the files' free space to the disk now, and return the new size.
+
+        Reads and writes go on meanwhile. No history is discarded, so call ``compact``
+        first. A store that stays open also shrinks by itself.
+
+        Raises:
+            StorageError: the disk has no room for a copy of the data, or the copy has
+                failed. The data is unchanged.
+        """
+        try:
+            self._connection.call(calls.defragment())
+        except ApiError as error:
+            raise StorageError(error.message.removeprefix("revstore: ")) from error
+        return self.size()
 
     def run(self, work: Callable[[Replica], T]) -> T:
         """Call ``work(replica)`` on the store's thread. Intended for tools.

@@ -25,6 +25,7 @@ from revstore_library.store.values import (
     LeaseInfo,
     Position,
     PutResult,
+    StoreSize,
     TxnResult,
     make_pair,
     to_key,
@@ -229,6 +230,17 @@ def hash_kv(revision: int) -> Call[HashResult]:
 
     request = rpc_pb2.HashKVRequest(revision=to_number(revision, "revision"))
     return Call(methods.HASH_KV, request, decode)
+
+
+def size() -> Call[StoreSize]:
+    def decode(response: rpc_pb2.StatusResponse) -> StoreSize:
+        return StoreSize(response.dbSize, response.dbSizeInUse)
+
+    return Call(methods.STATUS, rpc_pb2.StatusRequest(), decode)
+
+
+def defragment() -> Call[None]:
+    return Call(methods.DEFRAGMENT, rpc_pb2.DefragmentRequest(), lambda response: None)
 
 
 def watch(

@@ -205,6 +205,15 @@ class HashResult(msgspec.Struct, frozen=True):
     compact_revision: int
 
 
+class StoreSize(msgspec.Struct, frozen=True):
+    """Result of an embedded store's ``size`` and ``shrink``. The log is not included."""
+
+    file_bytes: int
+    """The size of the backend's files."""
+    in_use_bytes: int
+    """The part of them that holds keys and their history."""
+
+
 class WatchCanceled(RevstoreError):  # noqa: N818 - etcd's term
     """A watch cannot continue: its history is gone, or the store closed or failed.
 

@@ -29,6 +29,7 @@ from revstore_member.replica.replica import Replica
 from revstore_member.state.mvcc.checks.hashing import HashResult, hash_rows
 from revstore_member.state.requests import Tag
 
+COMPACTION_POLL_S = 0.01
 SERVICE = "etcdserverpb.Maintenance"
 
 
@@ -93,7 +94,20 @@ def _status(context: RequestContext, request: rpc_pb2.StatusRequest) -> None:
 
 def _defragment(context: RequestContext, request: rpc_pb2.DefragmentRequest) -> None:
     context.require_admin()
-    context.replica.defragment(context.then(lambda: context.call.reply(b"")))
+    replica = context.replica
+    compact_revision = replica.store.compact_revision
+
+    # Otherwise the copy would keep the rows that an earlier compaction is still deleting.
+    def after_compaction() -> None:
+        store = replica.store
+        if replica.stopped:
+            context.call.fail(errors.STOPPED)
+        elif store.compaction_pending() and store.removed_revision < compact_revision:
+            replica.schedule(after_compaction, COMPACTION_POLL_S)
+        else:
+            replica.defragment(context.then(lambda: context.call.reply(b"")))
+
+    after_compaction()
 
 
 def _hash(

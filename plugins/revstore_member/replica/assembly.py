@@ -58,6 +58,8 @@ from revstore_member.replica.space.quota import Space
 from revstore_member.replica.space.relief import Relief
 from revstore_member.replica.space.reserve import Reserve
 from revstore_member.replica.space.retention import Retention
+from revstore_member.replica.space.shrink_turns import ShrinkTurns
+from revstore_member.replica.space.shrinking import Shrinking
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
@@ -349,6 +351,22 @@ class Assembly(ABC):
             is_reachable=self.connectivity.is_reachable,
         )
         self.events.write_refused.add(self.relief.merge_compacted_rows)
+        turns = ShrinkTurns(
+            member_id=self.member_id,
+            members=self.member_summary,
+            calls=self.calls,
+            is_defragmenting=lambda: self.defragmentation.is_running,
+        )
+        self.shrinking = Shrinking(
+            settings=self.settings,
+            clock=self.clock,
+            store=self.store,
+            lifecycle=self.lifecycle,
+            space=self.space,
+            reserve=self.reserve,
+            defragmentation=self.defragmentation,
+            turns=turns,
+        )
         self.compaction = Compaction(
             settings=self.settings,
             clock=self.clock,

@@ -585,6 +585,7 @@ class Replica(Assembly):
         self.space.tick(now)
         self.relief.tick(now)
         self.space_alarm.tick(now)
+        self.shrinking.tick(now)
         self._start_due_work()
         self.leases.tick()
         self.retention.tick(now)

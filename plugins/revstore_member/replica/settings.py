@@ -86,6 +86,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: Seconds = 0.0
     """In seconds, or in revisions in "revision" mode; 0 disables auto-compaction."""
+    shrink_after_s: Seconds = 60.0
+    """Shrink files that have been mostly free for this long; 0 disables it."""
     initial_corrupt_check: bool = False
     """Compare hashes with the peers before serving requests."""
     corrupt_check_s: Seconds = 0.0

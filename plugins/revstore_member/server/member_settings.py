@@ -69,6 +69,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
             else 0.0
         ),
         digest_check_s=config.digest_check_time,
+        shrink_after_s=config.shrink_after,
         scrub_interval_s=config.scrub_interval,
         scrub_rate_bytes=config.scrub_rate_bytes,
         slow_apply_s=config.warning_apply_duration,

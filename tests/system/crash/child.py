@@ -74,6 +74,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Make RocksDB skip its log for small batches, too."""
     has_passes: bool = False
     """Make LMDB write its file in passes, as on a slow disk."""
+    shrinks: int = 0
+    """Shrink the files this many times, beside the writers."""
 
 
 class Countdown:
@@ -145,9 +147,12 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     watcher = store.watch(prefix=b"", start_revision=store.revision + 1)
     if plan.watch:
         threads.append(threading.Thread(target=follow, args=(watcher, pipe)))
+    shrinker = threading.Thread(target=shrink, args=(store, plan, pipe))
+    shrinker.start()
     for thread in threads:
         thread.start()
     write(store, plan, 0, opened.summary.revision, pipe)
+    shrinker.join()
     for thread in threads[: plan.writers - 1]:
         thread.join()
     countdown.stop()
@@ -196,6 +201,16 @@ def write(
             op = workload.next(compactable, store.compact_revision)
             pipe.send(Begin(writer, number, op.tag, op.payload))
             pipe.send(Done(writer, number, perform(store, op)))
+    except Exception:
+        pipe.send(Failed(traceback.format_exc()))
+        os._exit(1)
+
+
+def shrink(store: EmbeddedStore, plan: Plan, pipe: FrameWriter) -> None:
+    """Copy the backend's files while the writers change them."""
+    try:
+        for _ in range(plan.shrinks):
+            store.shrink()
     except Exception:
         pipe.send(Failed(traceback.format_exc()))
         os._exit(1)

@@ -157,6 +157,7 @@ class KillLoop:
             known=self._model.revision,
             writers=random.choice((1, 1, 2, 3)),
             watch=random.random() < 0.4,
+            shrinks=random.choice((0, 0, 2)),
             ops=OPS,
             settings=settings,
             wal_options={

@@ -5,10 +5,10 @@ disk, where a power cut may keep or drop each unsynced sector and directory entr
 resulting directory is then opened.
 
 Covered: the data directory and its manifest, the WAL and its zeros, LMDB's file (meta
-pages and torn commits), RocksDB's log, tables and manifests, purging, compaction and
-closing. As on a journaling file system, directory entries persist in order and a torn
-append leaves a prefix of the data. RocksDB relies on that for its manifest; our WAL
-does not (``test_power_cut`` tears it sector by sector).
+pages and torn commits), RocksDB's log, tables and manifests, purging, compaction,
+shrinking and closing. As on a journaling file system, directory entries persist in order
+and a torn append leaves a prefix of the data. RocksDB relies on that for its manifest;
+our WAL does not (``test_power_cut`` tears it sector by sector).
 
 Not covered: disks that lie about syncs. No file on the disk is written through a map.
 """
@@ -80,6 +80,7 @@ class Recording:
             ingests=path == "ingests",
             has_passes=path == "passes",
             skips_log=path == "skips_log",
+            shrinks=2 if path == "shrinks" else 0,
             settings=SETTINGS,
             backend_options=BACKEND_OPTIONS[backend],
             wal_options=WAL_OPTIONS,
@@ -152,13 +153,14 @@ def _states(frames: list[Frame]) -> list[Summary]:
     return states
 
 
-@pytest.mark.sample("lmdb-plain", "rocksdb-ingests")
+@pytest.mark.sample("lmdb-shrinks", "rocksdb-ingests")
 @pytest.mark.parametrize(
     ("backend", "path"),
     [
         ("lmdb", "plain"),
         ("lmdb", "passes"),
-        *(("rocksdb", path) for path in ("plain", "ingests", "skips_log")),
+        ("lmdb", "shrinks"),
+        *(("rocksdb", path) for path in ("plain", "ingests", "skips_log", "shrinks")),
     ],
 )
 def test_nothing_acknowledged_is_lost(

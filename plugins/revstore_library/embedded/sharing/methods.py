@@ -20,5 +20,8 @@ SYNC = Call(REVISIONS.method._replace(path=_SERVICE + "Sync"), _EMPTY, lambda _:
 FACTS_PATH = _SERVICE + "Facts"
 """Describes the store and a key to a process that is being recorded."""
 
-LONG_PATHS = frozenset({methods.COMPACT.path, methods.HASH_KV.path, SYNC.method.path})
+LONG_PATHS = frozenset(
+    method.path
+    for method in (methods.COMPACT, methods.DEFRAGMENT, methods.HASH_KV, SYNC.method)
+)
 """The calls whose duration depends on the size of the store."""

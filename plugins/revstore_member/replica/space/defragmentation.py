@@ -44,7 +44,8 @@ class Defragmentation:
         self._fail = fail
         self._reclaimed = 0
         """The number of versions that had been compacted at the last merge."""
-        self._waiting_for_defrag: list[OnFinished] = []
+        self._is_running = False
+        self._waiting: list[OnFinished] = []
 
     def reclaim(self, removed: int, done: OnFinished) -> None:
         """Call ``done`` once the size reflects the ``removed`` versions so far."""
@@ -89,45 +90,63 @@ class Defragmentation:
 
     @property
     def is_running(self) -> bool:
-        return bool(self._waiting_for_defrag)
+        return self._is_running
 
     def defragment(self, done: OnFinished) -> None:
         """Flush, then defragment in steps, so that more flushes can run in between."""
-        self._waiting_for_defrag.append(done)
-        if len(self._waiting_for_defrag) == 1:
+        self._waiting.append(done)
+        if not self._is_running:
+            self._is_running = True
             self._flusher.when_flushed(self._on_flushed)
+
+    def withdraw(self, done: OnFinished) -> None:
+        """Never call ``done``. If it was the last one, the work ends after its step."""
+        if done in self._waiting:
+            self._waiting.remove(done)
 
     def _on_flushed(self, error: ApiError | None) -> None:
         if error is not None:
-            self._finish_defragment(error)
+            self._finish(error)
             return
 
         def compact() -> Steps[None]:
             yield from self._store.backend.compact()
 
-        step = partial(advance, compact())
+        steps = compact()
+        step = partial(advance, steps)
 
         def on_step(result: bool | Exception) -> None:
             if isinstance(result, Exception):
                 text = f"revstore: {result}"
-                self._finish_defragment(ApiError(errors.Code.UNAVAILABLE, text))
+                self._finish(ApiError(errors.Code.UNAVAILABLE, text))
             elif self._lifecycle.stopped or self._lifecycle.installing:
-                self._finish_defragment(errors.STOPPED)
+                self._finish(errors.STOPPED)
             elif not result:
-                try:
-                    # The backend keeps its old files as long as a read view uses them.
-                    self._store.renew_snapshot()
-                    self._space.measure()
-                except StorageError as exc:
-                    self._fail(exc)
-                is_failed = self._lifecycle.stopped
-                self._finish_defragment(errors.STOPPED if is_failed else None)
-            else:
+                self._on_defragmented()
+            elif self._waiting:
                 self._shell.run_in_thread(step, on_step)
+            else:
+                self._shell.run_in_thread(steps.close, on_abandoned)
+
+        def on_abandoned(_: object) -> None:
+            if self._waiting:  # Another caller has come meanwhile.
+                self._flusher.when_flushed(self._on_flushed)
+            else:
+                self._finish(None)
 
         self._shell.run_in_thread(step, on_step)
 
-    def _finish_defragment(self, error: ApiError | None) -> None:
-        waiting, self._waiting_for_defrag = self._waiting_for_defrag, []
+    def _on_defragmented(self) -> None:
+        try:
+            # The backend keeps its old files as long as a read view uses them.
+            self._store.renew_snapshot()
+            self._space.measure()
+        except StorageError as exc:
+            self._fail(exc)
+        self._finish(errors.STOPPED if self._lifecycle.stopped else None)
+
+    def _finish(self, error: ApiError | None) -> None:
+        self._is_running = False
+        waiting, self._waiting = self._waiting, []
         for done in waiting:
             done(error)

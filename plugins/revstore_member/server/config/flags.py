@@ -245,6 +245,11 @@ class ServerConfig:
         low=0,
         usual=(1e-5, math.inf),
     )
+    shrink_after: float = STORE(
+        60.0,
+        "Shrink files that have been mostly free for this long; 0 disables it.",
+        low=0,
+    )
     scrub_interval: float = STORE(
         30.0, "Pause between scrubs of the stored data; 0 disables them.", low=0
     )

@@ -4,6 +4,7 @@
     promotion   POST /members/promote/ID                  (etcdserver/cluster_util.go)
     hashes      GET  /members/hashkv                      (etcdserver/corrupt.go)
     digests     GET  /revstore/digest                     (etcd responds with 404)
+    shrinking   GET  /revstore/shrink-turn                (etcd responds with 404)
     releases    GET  /revstore/program                    (etcd responds with 404)
 
 Other membership changes need no request: as in etcd, they are proposed locally and
@@ -28,6 +29,7 @@ from revstore_member.replica.cluster import corruption
 from revstore_member.replica.peers import calls
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving import forwarding
+from revstore_member.replica.space import shrink_turns
 from revstore_member.server import old_releases
 from revstore_member.state.requests import MemberChange, MemberChangeKind, OnResponse
 
@@ -39,6 +41,7 @@ HASH_KV = "/members/hashkv"
 PROGRAM = "/revstore/program"
 DEBUG_VARS = "/debug/vars"
 DIGEST = "/revstore/digest"
+SHRINK_TURN = "/revstore/shrink-turn"
 DOWNGRADE_ENABLED = "/downgrade/enabled"
 FUTURE_REVISION = "mvcc: required revision is a future revision"
 NOT_READY = "can only promote a learner member which is in sync with leader"
@@ -79,6 +82,7 @@ class EtcdCalls:
             corruption.HASH_KV: self._hash,
             old_releases.PROGRAM: self._program,
             calls.DIGEST: self._digest,
+            shrink_turns.SHRINK_TURN: self._shrink_turn,
         }
 
     def send_request(
@@ -213,6 +217,10 @@ class EtcdCalls:
         if reply.status != 200:
             raise ApiError(errors.Code.UNAVAILABLE, reply.body.decode(errors="replace"))
         return reply.body
+
+    async def _shrink_turn(self, member: int, body: bytes) -> bytes:
+        reply = await self._poll(member, SHRINK_TURN, body, shrink_turns.TIMEOUT_S)
+        return reply.body if reply.status == 200 else shrink_turns.FREE
 
     async def _catch_up(self, member: int) -> None:
         """Wait until a member has applied everything that is committed now."""

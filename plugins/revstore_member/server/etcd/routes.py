@@ -21,6 +21,7 @@ from revstore_member.replica.cluster import corruption
 from revstore_member.replica.peers.calls import DIGEST
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving import forwarding
+from revstore_member.replica.space.shrink_turns import SHRINK_TURN
 from revstore_member.server.etcd import calls
 from revstore_member.server.old_releases import PROGRAM
 from revstore_member.state.apply.cluster import member_context
@@ -52,6 +53,7 @@ def peer_routes(replica: Replica) -> HttpRoutes:
         routes.register(path, partial(function, replica))
     routes.register(calls.PROGRAM, partial(_serve, replica, PROGRAM, TEXT))
     routes.register(calls.DIGEST, partial(_serve, replica, DIGEST, JSON))
+    routes.register(calls.SHRINK_TURN, partial(_serve, replica, SHRINK_TURN, TEXT))
     return routes
 
 
