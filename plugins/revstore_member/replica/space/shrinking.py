@@ -54,7 +54,9 @@ class Shrinking:
         self._policy = ShrinkPolicy(self._interval_s, history_s)
         is_enabled = self._interval_s > 0 and store.backend.capabilities.compact
         self._next_sample_at = clock.now() if is_enabled else inf
-        self._density = DENSITY_MAX
+        # Without the values' sizes, the data is only a multiple of the number of rows.
+        has_sizes = bool(store.layers.snapshot.ledger.value_bytes)
+        self._density = DENSITY_MAX if has_sizes else inf
         self._is_active = False
         """True from asking for a turn until the copy has ended."""
         self._has_warned = False
