@@ -10,6 +10,7 @@ import msgspec
 from revstore_bench import findings, setting, verdict
 from revstore_bench.baseline import Check
 from revstore_bench.results import Comparison, Result, Run
+from revstore_bench.standings import Standing, standings
 from revstore_bench.tables import metric_names
 
 
@@ -39,7 +40,7 @@ def _workload(comparison: Comparison, results: Sequence[Result]) -> dict[str, An
         "verdict": found and found.text,
         "winners": found.winners if found and found.has_enough_rounds else [],
         "pairs": list(map(_pair, verdict.rank_pairs(results))),
-        "results": list(map(_result, results)),
+        "results": list(map(_result, standings(results))),
     }
 
 
@@ -52,12 +53,16 @@ def _pair(pair: verdict.Pair) -> dict[str, Any]:
     }
 
 
-def _result(result: Result) -> dict[str, Any]:
+def _result(standing: Standing) -> dict[str, Any]:
+    result = standing.result
     return {
         "subject": result.subject,
         "durability": result.durability,
         "software": result.software,
         "problem": result.problem,
+        "standing": standing.place,
+        "best": standing.best and standing.best.subject,
+        "ratio_to_best": standing.ratio,
         "rounds": len(result.samples),
         "figures": {name: result.overall(name) for name in metric_names([result])},
     }

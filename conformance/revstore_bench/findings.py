@@ -16,11 +16,7 @@ from revstore_bench.tables import Row
 
 def warnings(run: Run) -> Section:
     """Return what a reader must know before trusting any verdict."""
-    lines = [
-        f"{result.subject} failed during {result.comparison.name}: {result.problem}"
-        for result in run.results
-        if result.problem
-    ]
+    lines = list(_failures(run))
     lines += [
         f"{subject} may lose acknowledged writes in a power failure, and is not ranked "
         "against contenders that do not."
@@ -29,10 +25,22 @@ def warnings(run: Run) -> Section:
     lines += [f"{text}." for text in likeness.of_files(run)]
     if "warning" in run.machine:
         lines.append(_sentence(run.machine["warning"]))
-    for key in (verdict.NOT_MEASURED, DISTURBED):
-        if key in run.machine:
-            lines.append(_sentence(f"{key}: {run.machine[key]}"))
+    if skipped := run.machine.get(verdict.NOT_MEASURED):
+        lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
+    if disturbed := run.machine.get(DISTURBED):
+        lines.append(_sentence(f"{DISTURBED}: {disturbed}"))
     return Section("Warnings", lines)
+
+
+def _failures(run: Run) -> Iterator[str]:
+    """Yield each of a contender's errors once, with the workloads that it ended."""
+    workloads: dict[tuple[str, str], list[str]] = {}
+    for result in run.results:
+        if result.problem:
+            key = result.subject, result.problem
+            workloads.setdefault(key, []).append(result.comparison.name)
+    for (subject, problem), names in workloads.items():
+        yield f"{subject} failed during {verdict.join(names)}: {problem}"
 
 
 def _sentence(text: str) -> str:
@@ -44,14 +52,13 @@ def _is_relaxed(result: Result) -> bool:
 
 
 def pairs(run: Run) -> Section:
-    """Return the outcome for each pair of subjects, where a verdict does not cover it."""
-    lines = [
-        f"{comparison.name}: {note}"
-        for comparison, results in run.comparisons()
-        if (found := verdict.find_winner(results))
-        for note in found.notes
-    ]
-    return Section("Pair by pair", lines)
+    """Return the outcome for each two subjects, where a comparison has more."""
+    table: list[Row] = [["workload", "outcome, with the 98% confidence interval"]]
+    for comparison, results in run.comparisons():
+        if len(results) > 2:
+            outcomes = "\n".join(map(str, verdict.rank_pairs(results)))
+            table += [[comparison.name, outcomes]] if outcomes else []
+    return Section("Pair by pair", table=table)
 
 
 def changes(check: Check, old: Run, new: Run) -> Section:

@@ -9,13 +9,13 @@ from urllib.parse import quote
 import click
 
 from revstore.errors import UsageError
-from revstore_bench import disks, findings, plots, setting
+from revstore_bench import disks, findings, overview, plots, setting
 from revstore_bench.answer import answer
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run
 from revstore_bench.runner import DISTURBED
-from revstore_bench.sections import Section, code, escape, to_markdown
-from revstore_bench.tables import Row, markdown, plain, winner_table
+from revstore_bench.sections import Section, code, escape, to_markdown, to_text
+from revstore_bench.tables import Row, markdown
 from revstore_bench.verdict import COSTS, NOT_MEASURED, Choice, candidates, choose
 
 FLAWS = (DISTURBED, NOT_MEASURED)
@@ -49,7 +49,7 @@ def write(
     try:
         text = render(run, quote(folder.name), baseline)
     except UsageError:
-        click.echo(plain(winner_table(run.comparisons())), err=quiet)
+        click.echo(to_text([overview.section(run)]), err=quiet)
         raise
     images = plots.draw(run)
     (folder if images else path.parent).mkdir(parents=True, exist_ok=True)

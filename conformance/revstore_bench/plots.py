@@ -14,16 +14,26 @@ from typing import Any
 
 from revstore.common.extras import install_hint
 from revstore.errors import UsageError
+from revstore_bench.colors import Colors, assign
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparisons, Result, Run, subject_names
 from revstore_bench.subjects import EMBEDDED
 from revstore_bench.timeline import INTERVAL_S, Steps
-from revstore_bench.verdict import COSTS, candidates, is_reference, lead_over
+from revstore_bench.verdict import COSTS, candidates, lead_over
 
 WRITE_SHARE = re.compile(r"writes-(\d+) ")
 """Matches the sweep's workloads that differ only in their percentage of writes."""
 STYLE: Any = {"svg.hashsalt": "revstore", "svg.fonttype": "none", "axes.grid": True}
 STYLE |= {"grid.alpha": 0.3, "text.parse_math": False}
+INK = "#010203"
+"""Stands for the color of the text, which ``THEME`` sets."""
+THEME = "svg{color:#30353a}@media(prefers-color-scheme:dark){svg{color:#cfd3d8}}"
+THEMED: Any = {
+    **dict.fromkeys(("text.color", "axes.labelcolor", "axes.edgecolor"), INK),
+    **dict.fromkeys(("xtick.color", "ytick.color"), INK),
+    **dict.fromkeys(("figure.facecolor", "axes.facecolor"), "none"),
+    "legend.frameon": False,
+}
 
 Series = dict[str, Sequence[Result]]
 """The results at each position of the horizontal axis."""
@@ -56,7 +66,7 @@ def plan(run: Run) -> dict[str, Plot]:
         timed = [rs for _, rs in each.comparisons() if any(r.timelines for r in rs)]
         if results := max(timed, key=_slowest_call_us, default=None):
             name = f"{results[0].comparison.level}-over-time.svg"
-            plots[_file_name(disk, name)] = over_time(results)
+            plots[_file_name(disk, name)] = over_time(results, assign(run))
     return plots
 
 
@@ -65,7 +75,7 @@ def summaries(run: Run) -> dict[str, Plot]:
     return {
         _file_name(disk, name): (f"{title}, at {disk}" if disk else title, plot)
         for disk, each in run.by_disk().items()
-        for name, (title, plot) in _summaries_of_disk(each).items()
+        for name, (title, plot) in _summaries_of_disk(each, assign(run)).items()
     }
 
 
@@ -77,13 +87,14 @@ def _slowest_call_us(results: Sequence[Result]) -> float:
     return max(result.overall("max_us") or 0 for result in results)
 
 
-def over_time(results: Sequence[Result]) -> Plot:
+def over_time(results: Sequence[Result], colors: Colors) -> Plot:
     """Plot the rounds of one comparison end to end, in a row for each subject."""
     timed = [result for result in results if result.timelines]
-    return f"Over time: {results[0].comparison.title}", partial(_timelines, timed)
+    title = f"Over time: {results[0].comparison.title}"
+    return title, partial(_timelines, timed, colors)
 
 
-def _summaries_of_disk(run: Run) -> dict[str, Plot]:
+def _summaries_of_disk(run: Run, colors: Colors) -> dict[str, Plot]:
     comparisons = [
         (c, results)
         for c, results in run.comparisons()
@@ -94,11 +105,13 @@ def _summaries_of_disk(run: Run) -> dict[str, Plot]:
     costs = [(get_metric(m).title, m, "", writes) for m in (*COSTS, "p99_us") if writes]
     plots: dict[str, Plot] = {}
     if rates := [(size, "rate", "% of keys written", s) for size, s in sizes.items()]:
-        plots["writes.svg"] = "Throughput by write share", partial(_lines, rates)
+        title = "Throughput by write share"
+        plots["writes.svg"] = title, partial(_lines, rates, colors)
     if costs:
-        plots["costs.svg"] = "The cost of overwrites", partial(_lines, costs)
+        plots["costs.svg"] = "The cost of overwrites", partial(_lines, costs, colors)
     if comparisons and all(len(candidates(results)) > 1 for _, results in comparisons):
-        plots["leads.svg"] = "Leads, with intervals", partial(_leads, comparisons)
+        title = "Leads, with intervals"
+        plots["leads.svg"] = title, partial(_leads, comparisons, colors)
     return plots
 
 
@@ -107,28 +120,33 @@ def draw(run: Run) -> dict[str, str]:
     return {name: to_svg(plot) for name, plot in plan(run).items()}
 
 
-def to_svg(plot: Plot) -> str:
+def to_svg(plot: Plot, follows_theme: bool = False) -> str:
+    """Draw a plot on white, or else in the light or dark theme of its page."""
     require_matplotlib()
     from matplotlib import rc_context
     from matplotlib.figure import Figure
 
     title, draw_on = plot
-    with rc_context(STYLE), io.StringIO() as file:
+    style = STYLE | THEMED if follows_theme else STYLE
+    with rc_context(style), io.StringIO() as file:
         draw_on(figure := Figure(figsize=(10, 3.4), layout="constrained"))
         figure.suptitle(title)
         handles, labels = figure.axes[0].get_legend_handles_labels()
         if handles:
             figure.legend(handles, labels, loc="outside lower center", ncols=4)
         figure.savefig(file, format="svg", metadata={"Date": None, "Creator": None})
-        return file.getvalue()
+        image = file.getvalue()
+    if follows_theme:
+        image = image.replace(f": {INK}", ": currentColor")
+        image = image.replace("</svg>", f"<style>{THEME}</style></svg>")
+    return image
 
 
-def _timelines(results: Sequence[Result], figure: Any) -> None:
+def _timelines(results: Sequence[Result], colors: Colors, figure: Any) -> None:
     figure.set_figheight(1.3 + 1.3 * len(results))
     grid = figure.subplots(len(results), 2, squeeze=False, sharex="col", sharey="col")
-    colors = (f"C{number}" for number in range(len(results)))
     for result, (rates, latencies) in zip(results, grid, strict=True):
-        color = "0.45" if is_reference(result.subject) else next(colors)
+        color = colors[result.subject]
         _steps(rates, [each.rates for each in result.timelines], 1, color)
         _steps(latencies, [each.slowest_us for each in result.timelines], 1e-3, color)
         rates.set_ylabel(fill(result.subject, 18))
@@ -157,7 +175,9 @@ def _steps(axes: Any, rounds: Sequence[Steps], scale: float, color: str) -> None
         axes.vlines(ends, 0.94, 1, "0.4", lw=0.6, transform=axes.get_xaxis_transform())
 
 
-def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
+def _lines(
+    panels: Sequence[tuple[str, str, str, Series]], colors: Colors, figure: Any
+) -> None:
     # Merged runs need not have the same subjects.
     names = subject_names([r for *_, s in panels for at in s.values() for r in at])
     grid = figure.subplots(1, len(panels), squeeze=False)[0]
@@ -165,20 +185,20 @@ def _lines(panels: Sequence[tuple[str, str, str, Series]], figure: Any) -> None:
         points = [{r.subject: r.overall(metric) for r in at} for at in series.values()]
         for name in names:
             values = [point.get(name) or nan for point in points]
-            axes.semilogy(list(series), values, "o-", label=name)
+            axes.semilogy(list(series), values, "o-", color=colors[name], label=name)
         axes.set(title=title, xlabel=label, ylabel=get_metric(metric).unit)
         low, high = axes.get_ylim()
         axes.set_ylim(min(low, high / 5))  # A fivefold range has at least two labels.
         _plain_ticks(axes.yaxis)
 
 
-def _leads(comparisons: Comparisons, figure: Any) -> None:
+def _leads(comparisons: Comparisons, colors: Colors, figure: Any) -> None:
     sizes = list(dict.fromkeys(comparison.size for comparison, _ in comparisons))
     grid = figure.subplots(1, len(sizes), squeeze=False, sharex=True, sharey=True)[0]
     for comparison, results in comparisons:
         axes = grid[sizes.index(comparison.size)]
         first, *others = candidates(results)
-        for number, other in enumerate(others, 1):
+        for other in others:
             is_alike = other.durability == first.durability
             if is_alike and (ratio := lead_over(other, first)):
                 errors = [[ratio.value - ratio.low], [ratio.high - ratio.value]]
@@ -188,11 +208,12 @@ def _leads(comparisons: Comparisons, figure: Any) -> None:
                 axes.errorbar(
                     *point,
                     xerr=errors if has_interval else None,
-                    fmt=f"oC{number}",
+                    fmt="o",
+                    color=colors[other.subject],
                     ms=4,
                     label=label,
                 )
-        axes.axvline(1, color="C0", linewidth=1)
+        axes.axvline(1, color=colors[first.subject], linewidth=1)
         text = f"times as fast as {first.subject}"
         axes.set(title=comparison.size, xlabel=text, xscale="log")
         _plain_ticks(axes.xaxis)

@@ -149,7 +149,7 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
     verdict = find_winner(results)
     if verdict and len(results) > 1:
         click.echo(f"    {verdict.text}")
-        for line in (*verdict.notes, *verdict.trade_offs):
+        for line in verdict.trade_offs:
             click.echo(f"    {line}")
     if seconds := [
         sum(r.values("measured_s")) for r in results if r.values("measured_s")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from textwrap import indent
 
 import msgspec
 
@@ -11,6 +12,7 @@ from revstore_bench.tables import Row, markdown, plain
 
 _MARKUP = re.compile(r"[\\`*\[\]<>&~$]|(?<![^\W_])_|_(?![^\W_])")
 """An underscore inside a word means nothing in Markdown."""
+_BLOCK_START = re.compile(r"^(\d*)([#+.)-])")
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -22,6 +24,8 @@ class Section(msgspec.Struct, frozen=True):
     table: Sequence[Row] = ()
     """The first row is the header."""
     commands: Sequence[str] = ()
+    column_width: int = 0
+    """In a terminal, longer cells are wrapped; 0 for no limit."""
 
     def __bool__(self) -> bool:
         return bool(self.lines or self.table[1:] or self.commands)
@@ -30,9 +34,10 @@ class Section(msgspec.Struct, frozen=True):
 def to_text(sections: Iterable[Section]) -> str:
     parts = []
     for section in filter(None, sections):
-        table = plain(section.table).splitlines() if section.table[1:] else []
-        lines = [*section.commands, *table, *section.lines]
-        parts.append("\n  ".join([f"{section.title}:", *lines]) + "\n")
+        table = plain(section.table, section.column_width) if section.table[1:] else ""
+        lines = [*section.commands, *table.splitlines(), *section.lines]
+        body = indent("\n".join(lines).rstrip(), "  ")
+        parts.append(f"{section.title}:\n{body}\n")
     return "\n".join(parts)
 
 
@@ -44,10 +49,19 @@ def to_markdown(sections: Iterable[Section]) -> str:
             fence = "``" + _longer_ticks(text)
             parts.append(f"{fence}sh\n{text}\n{fence}\n")
         if section.table[1:]:
-            parts.append(markdown([list(map(escape, row)) for row in section.table]))
+            parts.append(markdown([list(map(_cell, row)) for row in section.table]))
         if section.lines:
-            parts.append("".join(f"- {escape(line)}\n" for line in section.lines))
+            parts.append("".join(f"- {_item(line)}\n" for line in section.lines))
     return "\n".join(parts)
+
+
+def _cell(text: str) -> str:
+    return "<br>".join(map(escape, text.split("\n")))
+
+
+def _item(text: str) -> str:
+    """Escape a list's item, whose first characters could begin a heading or a list."""
+    return _BLOCK_START.sub(r"\1\\\2", escape(text))
 
 
 def escape(text: str) -> str:

@@ -12,7 +12,7 @@ from revstore_bench.metrics import format_metric, get_metric
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.sections import Section
 from revstore_bench.tables import Row
-from revstore_bench.verdict import LEAD_MIN, join
+from revstore_bench.verdict import LEAD_MIN, is_raw, join
 from revstore_bench.workload import DEFAULTS
 
 NOT_RECORDED = "not recorded"
@@ -163,6 +163,6 @@ def _method(run: Run) -> Iterator[str]:
         yield STEADY
     if any(comparison.disk for comparison in comparisons):
         yield LIMITED
-    if any(result.subject.startswith("raw-") for result in run.results):
+    if any(is_raw(result.subject) for result in run.results):
         yield RAW
     yield "Details are in the manual of the release that made the measurements."

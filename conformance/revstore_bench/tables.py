@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import zip_longest
 from math import inf
+from textwrap import wrap
 
 import msgspec
 
@@ -13,7 +15,6 @@ from revstore_bench.metrics import METRICS, PER_PUT, format_metric, get_metric
 from revstore_bench.results import Comparison, Comparisons, Result, Run, subject_names
 from revstore_bench.statistics import Ratio, paired_ratio
 from revstore_bench.timeline import QUANTILES
-from revstore_bench.verdict import find_winner
 
 KEY_METRICS = re.compile(r"rate|p99_us|cpu_|generator_us|seconds|lag|\S+ during")
 """The metrics that the target table shows even without a target."""
@@ -21,9 +22,24 @@ KEY_METRICS = re.compile(r"rate|p99_us|cpu_|generator_us|seconds|lag|\S+ during"
 Row = Sequence[str]
 
 
-def plain(rows: Sequence[Row]) -> str:
-    """Format rows with aligned columns; the first row is the header."""
-    return "".join(f"{line}\n" for line in output.table(rows[0], rows[1:]))
+def plain(rows: Sequence[Row], width: int = 0) -> str:
+    """Format rows with aligned columns; the first row is the header.
+
+    A cell may have several lines. Those longer than ``width`` are wrapped.
+    """
+    blocks = [[_lines(cell, width) for cell in row] for row in rows]
+    lines: list[Row] = []
+    is_tall = any(len(cell) > 1 for block in blocks[1:] for cell in block)
+    for block in blocks:
+        lines += zip_longest(*block, fillvalue="")
+        if is_tall:
+            lines.append([""] * len(block))
+    return "".join(f"{line}\n" for line in output.table(lines[0], lines[1:]))
+
+
+def _lines(cell: str, width: int) -> list[str]:
+    lines = cell.split("\n")
+    return [part for line in lines for part in wrap(line, width)] if width else lines
 
 
 def markdown(rows: Sequence[Row]) -> str:
@@ -31,18 +47,6 @@ def markdown(rows: Sequence[Row]) -> str:
     rows = [header, ["---"] * len(header), *rest]
     cells = ([cell.replace("|", "\\|") for cell in row] for row in rows)
     return "".join(f"| {' | '.join(row)} |\n" for row in cells)
-
-
-def winner_table(comparisons: Comparisons) -> list[Row]:
-    """Return one row per comparison: the deciding metric and the verdict."""
-    names = subject_names([result for _, results in comparisons for result in results])
-    rows: list[Row] = [["workload", *names, "verdict"]]
-    for comparison, results in comparisons:
-        cells = _figures(results, comparison.decided_by, names)
-        verdict = find_winner(results)
-        text = verdict.text if verdict else "no results"
-        rows.append([comparison.title, *cells, text])
-    return rows
 
 
 def _figures(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from itertools import combinations
 from math import comb, inf
@@ -10,7 +9,7 @@ from math import comb, inf
 import msgspec
 
 from revstore_bench.metrics import get_metric
-from revstore_bench.results import Comparison, Comparisons, Result, Run
+from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.statistics import (
     FALSE_POSITIVE_RATE,
     Ratio,
@@ -21,9 +20,6 @@ from revstore_bench.statistics import (
 from revstore_bench.subjects import DURABLE, ETCD
 
 IN_MEMORY = "memory"
-ANY_BACKEND = "any"
-TIED = "Tied for first place"
-UNDECIDED = "Too few rounds to tell (increase --minutes)"
 NOT_MEASURED = "not finished in time"
 """The key in ``Run.machine`` for the comparisons that a run left out."""
 LEAD_MIN = 1.10
@@ -42,9 +38,14 @@ BETTER = {
 }
 
 
+def is_raw(subject: str) -> bool:
+    """Return True for an engine without revstore."""
+    return subject.startswith("raw-")
+
+
 def is_reference(subject: str) -> bool:
     """Return True for subjects that are shown for comparison only."""
-    return subject.startswith("raw-") or subject == ETCD
+    return is_raw(subject) or subject == ETCD
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -62,10 +63,6 @@ class Verdict(msgspec.Struct, frozen=True):
     """The costs in which another subject is much better than the fastest."""
     notes: list[str] = []
     """The outcome for each pair, if there are several, and the subjects left unranked."""
-
-    @property
-    def lead(self) -> str:
-        return f"{self.ratio.value:.2f} x" if self.ratio else ""
 
 
 class Pair(msgspec.Struct, frozen=True):
@@ -103,7 +100,7 @@ def _sorted(results: Sequence[Result]) -> list[Result]:
     return sorted(sound, key=score)
 
 
-def _rank(results: Sequence[Result]) -> list[Result]:
+def rank(results: Sequence[Result]) -> list[Result]:
     """Sort the subjects in the safest durability class, best first."""
     measured = _sorted(results)
     return [result for result in measured if result.durability == DURABLE] or measured
@@ -124,7 +121,7 @@ def rank_pairs(results: Sequence[Result]) -> list[Pair]:
 
 def find_winner(results: Sequence[Result]) -> Verdict | None:
     """Return a comparison's verdict, or None if there are no samples."""
-    if not (measured := _rank(results)):
+    if not (measured := rank(results)):
         return None
     best = measured[0]
     metric = best.comparison.decided_by
@@ -146,12 +143,13 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
         text = f"{join(winners)} are tied for first place"
     else:
         text = f"{best.subject} is {lead.value:.2f} times {better}"
+        text += f" than {next(iter(losers))}"
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
-    trade_offs = _trade_offs(measured, winners) if has_enough_rounds else []
+    costs = trade_offs(measured, winners) if has_enough_rounds else []
     notes = [str(pair) for pair in pairs if len(results) > 2]
     notes += _unranked(results, best)
     return Verdict(
-        best.comparison, winners, lead, text, has_enough_rounds, trade_offs, notes
+        best.comparison, winners, lead, text, has_enough_rounds, costs, notes
     )
 
 
@@ -189,7 +187,7 @@ def choose(results: Sequence[Result]) -> Choice | None:
     if len(verdict.winners) == 1:
         return Choice(verdict.winners[0], verdict.ratio)
     tied = [result for result in results if result.subject in verdict.winners]
-    ratio = lead_over(*_rank(tied)[:2])
+    ratio = lead_over(*rank(tied)[:2])
     for metric in _costs(tied):
         best, second, *_ = sorted(tied, key=lambda r: r.typical(metric) or inf)
         lead = lead_over(best, second, metric=metric)
@@ -210,7 +208,7 @@ def contradiction_report(old: Run, new: Run) -> str:
     compared = 0
     later = {result.key: result for result in new.results}
     for comparison, results in old.comparisons():
-        pair = _rank(candidates(results))[:2]
+        pair = rank(candidates(results))[:2]
         if len(pair) < 2 or any(result.key not in later for result in pair):
             continue
         compared += 1
@@ -240,21 +238,25 @@ def _costs(results: Sequence[Result]) -> dict[str, str]:
     }
 
 
-def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
-    """Describe each cost in which a winner is much worse than another backend."""
-    backends = candidates(ranked)
+def trade_offs(results: Sequence[Result], winners: Sequence[str]) -> list[str]:
+    """Describe each cost in which a winner is much worse than the cheapest backend."""
+    backends = candidates(rank(results))
     sentences = []
     for winner in (result for result in backends if result.subject in winners):
-        for other in backends:
-            factors = [
-                f"{ours / theirs:.1f} times the {title}"
-                for metric, title in _costs(backends).items()
-                if (ours := winner.typical(metric))
-                and (theirs := other.typical(metric))
-                and ours >= TRADE_OFF_MIN * theirs
-            ]
-            needs = f"{winner.subject} needs {join(factors)} of {other.subject}"
-            sentences += [needs] if factors else []
+        factors: dict[str, list[str]] = {}
+        for metric, title in _costs(backends).items():
+            costs = {r.subject: cost for r in backends if (cost := r.typical(metric))}
+            if winner.subject not in costs:
+                continue
+            cheapest = min(costs, key=costs.__getitem__)
+            factor = costs[winner.subject] / costs[cheapest]
+            if factor >= TRADE_OFF_MIN:
+                text = f"{factor:.1f} times the {title}"
+                factors.setdefault(cheapest, []).append(text)
+        sentences += [
+            f"{winner.subject} needs {join(texts)} of {other}"
+            for other, texts in factors.items()
+        ]
     return sentences
 
 
@@ -263,81 +265,6 @@ def candidates(results: Sequence[Result]) -> list[Result]:
     backends = [result for result in results if not is_reference(result.subject)]
     on_disk = [result for result in backends if result.subject != IN_MEMORY]
     return on_disk if len(on_disk) > 1 else backends
-
-
-def recommendations(comparisons: Comparisons) -> dict[str, list[Verdict]]:
-    """Group workloads by winner, largest lead first; ties go to ``ANY_BACKEND``."""
-    groups: dict[str, list[Verdict]] = {}
-    for _, results in comparisons:
-        verdict = find_winner(candidates(results))
-        if verdict and verdict.has_enough_rounds:
-            names = sorted(verdict.winners) if verdict.ratio else [ANY_BACKEND]
-            groups.setdefault(" or ".join(names), []).append(verdict)
-    for verdicts in groups.values():
-        verdicts.sort(key=lambda v: -v.ratio.value if v.ratio else 0)
-    # List the backends with the fewest wins first.
-    return dict(sorted(groups.items(), key=lambda g: (g[0] == ANY_BACKEND, len(g[1]))))
-
-
-def summary(run: Run) -> list[str]:
-    """Summarize a run in one sentence per winner; reference subjects seldom compete."""
-    wins: dict[str, list[str]] = defaultdict(list)
-    ties: dict[str, list[str]] = defaultdict(list)
-    remarks: dict[str, list[str]] = defaultdict(list)
-    for comparison, results in run.comparisons():
-        for remark in _remarks(results):
-            remarks[remark].append(comparison.name)
-        choices = _competitors(results)
-        for durability in dict.fromkeys(result.durability for result in choices):
-            verdict = find_winner([r for r in choices if r.durability == durability])
-            if verdict and len(verdict.winners) > 1:
-                label = TIED if verdict.has_enough_rounds else UNDECIDED
-                ties[label].append(comparison.name)
-            elif verdict and verdict.ratio:
-                wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
-    lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
-    lines += [f"{label}: {', '.join(names)}." for label, names in ties.items()]
-    lines += [f"{text}: {', '.join(names)}." for text, names in remarks.items()]
-    lines += [
-        f"{result.subject} failed during {result.comparison.name}: {result.problem}"
-        for result in run.results
-        if result.problem
-    ]
-    if skipped := run.machine.get(NOT_MEASURED):
-        lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
-    return lines
-
-
-def _competitors(results: Sequence[Result]) -> Sequence[Result]:
-    """Leave out the reference subjects, unless no comparison remains without them."""
-    backends = [result for result in results if not is_reference(result.subject)]
-    return backends if len(backends) > 1 else results
-
-
-def omissions(run: Run) -> list[str]:
-    """Say which kinds of amplification a run does not report, and why."""
-    reasons = (
-        f"{get_metric(metric).title.capitalize()} is left out: {reason}."
-        for result in run.results
-        for metric, reason in result.left_out.items()
-        if metric in ("written", "space") and result.samples
-    )
-    return list(dict.fromkeys(reasons))
-
-
-def _remarks(results: Sequence[Result]) -> list[str]:
-    """Return what a list of winners would hide: decided pairs, and unlike subjects."""
-    if not (verdict := find_winner(results)):
-        return []
-    remarks = _unranked([r for r in results if not r.problem], _rank(results)[0])
-    # etcd is a real alternative, so its leads matter even where it does not compete.
-    hides_etcd = ETCD not in (result.subject for result in _competitors(results))
-    for pair in rank_pairs(results):
-        ahead, behind = pair.ahead.subject, pair.behind.subject
-        is_hidden = not verdict.has_enough_rounds or (hides_etcd and ahead == ETCD)
-        if pair.is_lead and is_hidden:
-            remarks.append(f"{ahead} leads {behind}")
-    return remarks
 
 
 def lead_over(

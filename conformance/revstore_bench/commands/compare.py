@@ -12,10 +12,10 @@ import click
 import msgspec
 
 from revstore.errors import UsageError
-from revstore_bench import results, verdict
+from revstore_bench import digest, results, verdict
 from revstore_bench.commands import options
+from revstore_bench.commands.forms import Forms, form_options
 from revstore_bench.disks import parse_disks
-from revstore_bench.guide import write as write_guide
 from revstore_bench.lineup import line_up, obstacle, parse_sizes
 from revstore_bench.parts import CONSENSUS, PEER_TRANSPORT, ROLES, TRANSPORT, WAL
 from revstore_bench.plots import require_matplotlib
@@ -102,7 +102,7 @@ def comparison_options(preset: Preset) -> options.Decorator:
             "Time limit. With --size, the approximate time for the rounds instead.",
         ),
         options.patience(preset.patience),
-        options.guide,
+        form_options,
         options.out(),
         options.directory,
     ]
@@ -129,7 +129,8 @@ def compare(**arguments: Any) -> None:
     Other plugins take settings in the same way. Each runs with each BACKEND, or with
     lmdb if none is named.
     """
-    _compare(COMPARE_PRESET, **arguments)
+    forms = Forms.take(arguments)
+    _compare(COMPARE_PRESET, forms, **arguments)
 
 
 @click.command()
@@ -140,11 +141,13 @@ def sweep(**arguments: Any) -> None:
     Only the defaults differ: three sizes, the workloads that show where the winner
     changes, and an hour. It needs an idle machine.
     """
-    _compare(SWEEP_PRESET, **arguments)
+    forms = Forms.take(arguments)
+    _compare(SWEEP_PRESET, forms, **arguments)
 
 
 def _compare(
     preset: Preset,
+    forms: Forms,
     names: tuple[str, ...],
     workload_names: tuple[str, ...],
     size_names: tuple[str, ...],
@@ -152,7 +155,6 @@ def _compare(
     disk_names: tuple[str, ...],
     minutes: float,
     patience: float,
-    guide: Path | None,
     out: Path,
     directory: Path | None,
     **choices: tuple[str, ...],
@@ -165,16 +167,16 @@ def _compare(
     sizes = parse_sizes(size_names)
     workloads = _select(workload_names, preset, level, max(sizes, default=0))
     disks = parse_disks(disk_names)
-    if guide:
+    if forms.guide:
         require_matplotlib()
     with open_volumes(disks, directory) as volumes:
         entries = line_up(subjects, workloads, level, sizes, disks, volumes)
         # The ageing of a large store can take longer than any limit.
         limit = inf if sizes else minutes
         run = run_all(entries, minutes, directory, print_comparison, patience, limit)
-    _conclude(run, out)
-    if guide:
-        write_guide(run, guide)
+    click.echo(f"\n{digest.opening(run)}")
+    save_samples(run, out)
+    forms.write(run)
     fail_for_problems(run)
 
 
@@ -196,15 +198,6 @@ def _select(
         # A workload that spoils its stores comes after those that could share them.
         workloads.sort(key=lambda w: (w.name not in MEASURED_FIRST, spoils_store(w)))
     return workloads
-
-
-def _conclude(run: Run, out: Path) -> None:
-    click.echo("\n" + "\n".join(verdict.summary(run)))
-    for line in verdict.omissions(run):
-        click.echo(line)
-    if "warning" in run.machine:
-        click.echo(f"warning: {run.machine['warning']}", err=True)
-    save_samples(run, out)
 
 
 def save_samples(run: Run, out: Path) -> None:

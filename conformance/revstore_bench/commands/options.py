@@ -84,8 +84,3 @@ disk_list = click.option(
     default=["local"],
     help=f"{DISK_HELP} Repeatable.",
 )
-guide = click.option(
-    "--guide",
-    type=NEW_FILE,
-    help="Write recommendations as Markdown, with plots.",
-)

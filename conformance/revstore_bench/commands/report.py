@@ -9,20 +9,8 @@ from pathlib import Path
 import click
 
 from revstore.cli import output
-from revstore_bench import (
-    baseline,
-    document,
-    findings,
-    page,
-    results,
-    sections,
-    setting,
-    tables,
-    verdict,
-)
-from revstore_bench.commands import options
-from revstore_bench.guide import write as write_guide
-from revstore_bench.results import Run
+from revstore_bench import baseline, digest, document, findings, results, sections
+from revstore_bench.commands.forms import Forms, form_options
 
 EXISTING_FILE = click.Path(exists=True, path_type=Path)
 
@@ -41,8 +29,7 @@ def _parse_threshold(
 
 @click.command()
 @click.argument("files", nargs=-1, required=True, type=EXISTING_FILE)
-@click.option("--html", type=options.NEW_FILE, help="Write an HTML page with charts.")
-@options.guide
+@form_options
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
 @click.option(
     "--baseline",
@@ -64,14 +51,13 @@ def _parse_threshold(
 )
 def report(
     files: tuple[Path, ...],
-    html: Path | None,
-    guide: Path | None,
     as_json: bool,
     earlier: Path | None,
     threshold: float | None,
     allow_unlike: bool,
+    **paths: Path | None,
 ) -> None:
-    """Show the results of one or more runs as text, HTML, Markdown or JSON.
+    """Show the results of one or more runs as text, HTML, Markdown, CSV or JSON.
 
     With --baseline, it exits with 1 if a figure is worse, or if a contender failed, is
     missing, or was measured in another way, or if the rounds are too few to tell.
@@ -85,30 +71,14 @@ def report(
         old = results.load([earlier])
         check = baseline.check(old, run, threshold or baseline.THRESHOLD, allow_unlike)
         changes = [findings.changes(check, old, run)]
-    if html:
-        html.parent.mkdir(parents=True, exist_ok=True)
-        html.write_text(page.render(run, changes), encoding="utf-8")
-        click.echo(f"wrote {html}", err=as_json)
-    if guide:
-        write_guide(run, guide, changes, quiet=as_json)
+    forms = Forms(**paths)
+    forms.write(run, changes, quiet=as_json)
     if as_json:
         click.echo(document.to_json(run, check))
-    elif html or guide:
+    elif forms:
         output.warn(*findings.warnings(run).lines)
         click.echo(sections.to_text(changes), nl=False)
     else:
-        click.echo(_text(run, changes), nl=False)
+        click.echo(digest.as_text(run, changes), nl=False)
     if check and not check.passed:
         raise click.exceptions.Exit(output.FAILURE)
-
-
-def _text(run: Run, changes: list[sections.Section]) -> str:
-    warnings = findings.warnings(run)
-    summary = [line for line in verdict.summary(run) if line not in warnings.lines]
-    rest = [findings.pairs(run), warnings, *setting.sections(run), *changes]
-    parts = [
-        "".join(f"{line}\n" for line in summary),
-        tables.plain(tables.winner_table(run.comparisons())),
-        sections.to_text(rest),
-    ]
-    return "\n".join(filter(None, parts))
