@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from revstore_bench import findings, overview, setting
+from revstore_bench import findings, latency_tables, overview, setting
 from revstore_bench.results import Run
 from revstore_bench.sections import Section, to_markdown, to_text
 
@@ -25,4 +25,9 @@ def as_markdown(run: Run, changes: Sequence[Section] = ()) -> str:
 
 
 def _details(run: Run) -> list[Section]:
-    return [findings.pairs(run), *setting.sections(run)]
+    return [
+        latency_tables.by_kind(run),
+        latency_tables.by_rate(run),
+        findings.pairs(run),
+        *setting.sections(run),
+    ]

@@ -64,5 +64,9 @@ def _result(standing: Standing) -> dict[str, Any]:
         "best": standing.best and standing.best.subject,
         "ratio_to_best": standing.ratio,
         "rounds": len(result.samples),
+        "latencies": result.latencies(),
+        "curve": result.curve,
+        "compaction": result.compaction,
+        "checked_answers": result.checked_answers,
         "figures": {name: result.overall(name) for name in metric_names([result])},
     }

@@ -44,4 +44,5 @@ def table(rows: Sequence[Row], style: str, colors: Colors) -> str:
         # A row without a first cell continues the one above.
         start = "<tr>" if row[0] else "<tr class=continued>"
         lines.append(start + "".join(f"<td><div>{escape(c)}</div></td>" for c in row))
-    return f"<div class=scroll><table class={style}>{'</tr>'.join(lines)}</table></div>"
+    content = "</tr>".join(lines)
+    return f"<div class=scroll><table class='{style}'>{content}</table></div>"

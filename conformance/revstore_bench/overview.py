@@ -10,7 +10,7 @@ import msgspec
 from revstore_bench import disks, portrait
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Result, Run, subject_names
-from revstore_bench.sections import Section
+from revstore_bench.sections import COLUMN_WIDTH, Section
 from revstore_bench.standings import FIRST_PLACES, Place, Standing, standings
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
 from revstore_bench.tables import Row
@@ -27,8 +27,6 @@ MEANINGS = {
     Place.TIED: f"Tied: within {LEAD_MIN - 1:.0%} of the best.",
     Place.UNDECIDED: "Undecided: too few rounds to tell who is first; raise --minutes.",
 }
-TITLE_WIDTH = 26
-"""With five contenders, the table then fits into 100 columns of a terminal."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -151,4 +149,4 @@ def section(run: Run, describes: bool = False) -> Section:
     if overview.groups:
         title += f" ({overview.usual_measure})"
     legend = overview.legend if overview.groups else ["Nothing was measured."]
-    return Section(title, legend, table, column_width=TITLE_WIDTH)
+    return Section(title, legend, table, column_width=COLUMN_WIDTH)

@@ -12,10 +12,12 @@ from revstore.errors import UsageError
 from revstore_bench import (
     findings,
     host,
+    latency_tables,
     markup,
     overview,
     page_overview,
     plots,
+    rate_plot,
     setting,
 )
 from revstore_bench.colors import Colors, assign
@@ -49,6 +51,8 @@ def render(run: Run, changes: Sequence[Section] = ()) -> str:
         page_overview.render(table, colors),
         _warnings(findings.warnings(run).lines),
         *(markup.section(section, "h2") for section in changes),
+        _curves(run, colors),
+        _latencies(run, colors),
     ]
     if summaries := plots.summaries(run):
         parts += ["<h2>Across workloads</h2>", _images(summaries.values())]
@@ -76,6 +80,27 @@ def _subtitle(run: Run, headings: Sequence[str]) -> str:
 def _warnings(lines: Sequence[str]) -> str:
     text = "".join(f"<p>{escape(line)}</p>" for line in lines)
     return text and f"<div class=warnings>{text}</div>"
+
+
+def _curves(run: Run, colors: Colors) -> str:
+    figures = latency_tables.by_rate(run)
+    if not figures:
+        return ""
+    curves = [latency_tables.with_curves(results) for _, results in run.comparisons()]
+    images = _images((rate_plot.plot(each, colors) for each in curves if each), "panel")
+    return (
+        f"<h2>{figures.title}</h2>{markup.caption(rate_plot.CAPTION)}"
+        f"<div class=panels>{images}</div><details><summary>As a table</summary>"
+        f"{markup.table(figures.table, 'figures', {})}</details>"
+    )
+
+
+def _latencies(run: Run, colors: Colors) -> str:
+    figures = latency_tables.by_kind(run)
+    if not figures:
+        return ""
+    table = markup.table(figures.table, "figures latency", colors)
+    return f"<h2>{figures.title}</h2>{markup.caption(*figures.lines)}{table}"
 
 
 def _setting(section: Section) -> str:
@@ -114,6 +139,7 @@ def _details(comparison: Comparison, results: Sequence[Result], colors: Colors) 
             _images([plots.over_time(results, colors)]),
             markup.caption(OVER_TIME),
         ]
+    parts.append(markup.bullets(setting.workload_notes(comparison, results)))
     if comparison.workload:
         parts.append(f"<pre>{escape(comparison.workload)}</pre>")
     return f"<details>{''.join(parts)}</details>"

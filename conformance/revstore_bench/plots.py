@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from importlib.util import find_spec
 from itertools import accumulate
-from math import inf, nan
+from math import inf, isfinite, nan
 from textwrap import fill
-from typing import Any
+from typing import Any, Literal
 
 from revstore.common.extras import install_hint
 from revstore.errors import UsageError
@@ -25,6 +25,8 @@ WRITE_SHARE = re.compile(r"writes-(\d+) ")
 """Matches the sweep's workloads that differ only in their percentage of writes."""
 STYLE: Any = {"svg.hashsalt": "revstore", "svg.fonttype": "none", "axes.grid": True}
 STYLE |= {"grid.alpha": 0.3, "text.parse_math": False}
+DENSE_RANGE_MAX = {"x": 100, "y": 300}
+"""An axis that spans a larger factor has room only for the powers of ten."""
 INK = "#010203"
 """Stands for the color of the text, which ``THEME`` sets."""
 THEME = "svg{color:#30353a}@media(prefers-color-scheme:dark){svg{color:#cfd3d8}}"
@@ -185,11 +187,9 @@ def _lines(
         points = [{r.subject: r.overall(metric) for r in at} for at in series.values()]
         for name in names:
             values = [point.get(name) or nan for point in points]
-            axes.semilogy(list(series), values, "o-", color=colors[name], label=name)
+            axes.plot(list(series), values, "o-", color=colors[name], label=name)
         axes.set(title=title, xlabel=label, ylabel=get_metric(metric).unit)
-        low, high = axes.get_ylim()
-        axes.set_ylim(min(low, high / 5))  # A fivefold range has at least two labels.
-        _plain_ticks(axes.yaxis)
+        log_scale(axes, "y")
 
 
 def _leads(comparisons: Comparisons, colors: Colors, figure: Any) -> None:
@@ -215,15 +215,25 @@ def _leads(comparisons: Comparisons, colors: Colors, figure: Any) -> None:
                 )
         axes.axvline(1, color=colors[first.subject], linewidth=1)
         text = f"times as fast as {first.subject}"
-        axes.set(title=comparison.size, xlabel=text, xscale="log")
-        _plain_ticks(axes.xaxis)
+        axes.set(title=comparison.size, xlabel=text)
+    log_scale(grid[0], "x")
     grid[0].invert_yaxis()
     figure.set_figheight(2 + len(comparisons) / len(sizes) / 4)
 
 
-def _plain_ticks(axis: Any) -> None:
+def log_scale(axes: Any, direction: Literal["x", "y"]) -> None:
+    """Make an axis logarithmic, with plain numbers. Call it after drawing."""
     from matplotlib.ticker import LogLocator, NullFormatter
 
-    axis.set_major_locator(LogLocator(subs=(1, 2, 5)))
-    axis.set_major_formatter("{x:,g}")
+    # Matplotlib warns of a logarithmic axis without data.
+    if not isfinite(getattr(axes.dataLim, f"{direction}max")):
+        return
+    axes.set(**{f"{direction}scale": "log"})
+    axis = getattr(axes, f"{direction}axis")
+    low, high = axis.get_view_interval()
+    # A fivefold range has at least two labels.
+    axes.set(**{f"{direction}lim": (min(low, high / 5), high)})
+    is_crowded = high / low > DENSE_RANGE_MAX[direction]
+    axis.set_major_locator(LogLocator(subs=(1,) if is_crowded else (1, 2, 5)))
+    axis.set_major_formatter("{x:,.10g}")
     axis.set_minor_formatter(NullFormatter())

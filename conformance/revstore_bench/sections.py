@@ -10,6 +10,8 @@ import msgspec
 
 from revstore_bench.tables import Row, markdown, plain
 
+COLUMN_WIDTH = 26
+"""With titles this wide, a table of five contenders fits into 100 columns."""
 _MARKUP = re.compile(r"[\\`*\[\]<>&~$]|(?<![^\W_])_|_(?![^\W_])")
 """An underscore inside a word means nothing in Markdown."""
 _BLOCK_START = re.compile(r"^(\d*)([#+.)-])")

@@ -141,6 +141,8 @@ def workload_notes(comparison: Comparison, results: Sequence[Result]) -> list[st
     if comparison.name.startswith("ycsb-") and not notes:
         notes.append("The file does not say how this differs from the published YCSB.")
     reasons = dict.fromkeys(item for r in results for item in r.left_out.items())
+    histories = dict.fromkeys(r.compaction for r in results if r.compaction)
+    notes += [f"History: {text}." for text in histories]
     return notes + [f"No {get_metric(m).title}: {reason}." for m, reason in reasons]
 
 
@@ -161,6 +163,11 @@ def _method(run: Run) -> Iterator[str]:
     comparisons = [comparison for comparison, _ in run.comparisons()]
     if comparisons and all(each.is_steady or each.size for each in comparisons):
         yield STEADY
+    if checked := [r.checked_answers for r in run.results if r.checked_answers]:
+        yield (
+            f"Answers were checked by reading back at least {min(checked):,} keys for "
+            "each result. A contender with a wrong answer has failed."
+        )
     if any(comparison.disk for comparison in comparisons):
         yield LIMITED
     if any(is_raw(result.subject) for result in run.results):

@@ -7,6 +7,8 @@ import io
 from collections.abc import Iterator
 from math import inf
 
+from revstore_bench.latencies import Latency
+from revstore_bench.latency_tables import PERCENTILES
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Run
 from revstore_bench.standings import Standing, standings
@@ -18,6 +20,8 @@ COLUMNS = (
     "contender",
     "durability",
     "standing",
+    "call",
+    "offered",
     "metric",
     "value",
     "unit",
@@ -64,6 +68,21 @@ def _records(standing: Standing) -> Iterator[Record]:
             figure: Record = {"value": value, "unit": get_metric(metric).unit}
             ratio = _ratio(standing) if metric == deciding else {}
             yield common | {"metric": metric} | figure | ratio
+    offered = result.typical("offered") or ""
+    for kind, latency in result.latencies().items():
+        yield from _percentiles(common | {"call": kind, "offered": offered}, latency)
+    for point in result.curve:
+        step = common | {"call": "curve", "offered": point.offered}
+        yield step | {"metric": "achieved", "value": point.achieved, "unit": "/s"}
+        # The latency of a growing queue depends only on how long the step lasted.
+        if not point.is_saturated:
+            yield from _percentiles(step, point.latency)
+
+
+def _percentiles(record: Record, latency: Latency) -> Iterator[Record]:
+    for name in PERCENTILES:
+        if value := getattr(latency, name):
+            yield record | {"metric": name, "value": value, "unit": "us"}
 
 
 def _ratio(standing: Standing) -> Record:
