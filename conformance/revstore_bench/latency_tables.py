@@ -11,9 +11,9 @@ from revstore_bench.sections import COLUMN_WIDTH, Section
 from revstore_bench.tables import Row
 
 PERCENTILES = {"p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9"}
-SAME_RATE = (
-    "All contenders were offered the same rate, about half of the slowest one's "
-    "maximum. A percentile that is missing had too few calls."
+BY_KIND = (
+    "All contenders were offered the same rate, about half of the slowest one's limit.",
+    "A percentile that is missing had too few calls.",
 )
 SATURATED = "A store is saturated where it falls behind the offered rate."
 
@@ -24,7 +24,7 @@ def by_kind(run: Run) -> Section:
     table: list[Row] = [["workload", "call", "", *names]]
     for _, results in run.comparisons():
         table += _kind_rows([r for r in results if not r.problem], names)
-    lines = [SAME_RATE] if table[1:] else []
+    lines = BY_KIND if table[1:] else ()
     return Section("Latency by kind of call", lines, table, column_width=COLUMN_WIDTH)
 
 

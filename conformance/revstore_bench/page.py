@@ -59,7 +59,7 @@ def render(run: Run, changes: Sequence[Section] = ()) -> str:
     parts += ["<h2>Measurements</h2>", markup.caption(DETAILS)]
     parts += [_details(*each, colors) for each in run.comparisons()]
     parts.append("<h2>How it was measured</h2>")
-    parts += [_setting(section) for section in setting.sections(run) if section]
+    parts += [markup.section(each, "h3") for each in setting.sections(run) if each]
     text = (resources.files(__package__) / "page.html").read_text()
     return Template(text).substitute(body="\n".join(parts))
 
@@ -103,20 +103,16 @@ def _latencies(run: Run, colors: Colors) -> str:
     return f"<h2>{figures.title}</h2>{markup.caption(*figures.lines)}{table}"
 
 
-def _setting(section: Section) -> str:
-    """Render a section folded, except for the command that repeats the run."""
-    if section.commands:
-        return markup.section(section, "h3")
-    return f"<details>{markup.section(section, 'summary')}</details>"
-
-
 def _images(wanted: Iterable[plots.Plot], style: str = "wide") -> str:
     try:
-        images = [(plot[0], quote(plots.to_svg(plot, True))) for plot in wanted]
+        images = [
+            (plot[0], quote(plots.to_svg(plot, is_for_page=True))) for plot in wanted
+        ]
     except UsageError as exc:  # The page is useful without them.
         return markup.caption(str(exc))
     return "".join(
-        f"<figure class={style}><img alt='{escape(title)}' "
+        f"<figure class={style}><figcaption>{escape(title)}</figcaption>"
+        f"<img alt='{escape(title)}' "
         f"src='data:image/svg+xml,{image}'></figure>"
         for title, image in images
     )
@@ -139,7 +135,6 @@ def _details(comparison: Comparison, results: Sequence[Result], colors: Colors) 
             _images([plots.over_time(results, colors)]),
             markup.caption(OVER_TIME),
         ]
-    parts.append(markup.bullets(setting.workload_notes(comparison, results)))
     if comparison.workload:
         parts.append(f"<pre>{escape(comparison.workload)}</pre>")
     return f"<details>{''.join(parts)}</details>"

@@ -81,13 +81,13 @@ def _cell(cell: Standing, colors: Colors) -> str:
     name = cell.result.subject
     headline = escape(overview.headline(cell))
     headline = headline.replace(" x best", "&times; <small>best</small>")
-    qualifier = escape(overview.qualifier(cell))
+    qualifier = f"<span class=qualifier>{escape(overview.qualifier(cell))}</span>"
     parts = [
         # A narrow screen has no header, and shows this name instead.
         markup.contender(name, colors),
         f"<span class=ratio>{headline}</span>",
         f"<span class=bar><i style='width:{_bar_share(cell):.1%}'></i></span>",
-        f"<span class=figure>{overview.figure(cell)} <em>{qualifier}</em></span>",
+        f"<span class=figure>{overview.figure(cell)} {qualifier}</span>",
     ]
     return (
         f"<td class='cell {cell.place.name.lower()}' style='--color:{colors[name]}' "

@@ -122,23 +122,24 @@ def draw(run: Run) -> dict[str, str]:
     return {name: to_svg(plot) for name, plot in plan(run).items()}
 
 
-def to_svg(plot: Plot, follows_theme: bool = False) -> str:
-    """Draw a plot on white, or else in the light or dark theme of its page."""
+def to_svg(plot: Plot, is_for_page: bool = False) -> str:
+    """Draw a plot. One for the page follows its theme, and leaves the title to it."""
     require_matplotlib()
     from matplotlib import rc_context
     from matplotlib.figure import Figure
 
     title, draw_on = plot
-    style = STYLE | THEMED if follows_theme else STYLE
+    style = STYLE | THEMED if is_for_page else STYLE
     with rc_context(style), io.StringIO() as file:
         draw_on(figure := Figure(figsize=(10, 3.4), layout="constrained"))
-        figure.suptitle(title)
+        if not is_for_page:
+            figure.suptitle(title)
         handles, labels = figure.axes[0].get_legend_handles_labels()
         if handles:
             figure.legend(handles, labels, loc="outside lower center", ncols=4)
         figure.savefig(file, format="svg", metadata={"Date": None, "Creator": None})
         image = file.getvalue()
-    if follows_theme:
+    if is_for_page:
         image = image.replace(f": {INK}", ": currentColor")
         image = image.replace("</svg>", f"<style>{THEME}</style></svg>")
     return image
@@ -235,5 +236,12 @@ def log_scale(axes: Any, direction: Literal["x", "y"]) -> None:
     axes.set(**{f"{direction}lim": (min(low, high / 5), high)})
     is_crowded = high / low > DENSE_RANGE_MAX[direction]
     axis.set_major_locator(LogLocator(subs=(1,) if is_crowded else (1, 2, 5)))
-    axis.set_major_formatter("{x:,.10g}")
+    axis.set_major_formatter(_short_number)
     axis.set_minor_formatter(NullFormatter())
+
+
+def _short_number(value: float, _position: int | None) -> str:
+    for unit, suffix in ((1e6, "M"), (1e3, "k")):
+        if value >= unit:
+            return f"{value / unit:g}{suffix}"
+    return f"{value:g}"

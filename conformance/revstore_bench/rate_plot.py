@@ -27,8 +27,7 @@ LINE_CHARACTERS = 44
 
 def plot(results: Sequence[Result], colors: Colors) -> Plot:
     """Plot the curves of one comparison."""
-    title = fill(results[0].comparison.title, LINE_CHARACTERS - 6)
-    return title, partial(_draw, results, colors)
+    return results[0].comparison.title, partial(_draw, results, colors)
 
 
 def _draw(results: Sequence[Result], colors: Colors, figure: Any) -> None:
@@ -36,7 +35,7 @@ def _draw(results: Sequence[Result], colors: Colors, figure: Any) -> None:
     labels = [fill(result.subject, LINE_CHARACTERS) for result in results]
     columns = max(1, min(3, LINE_CHARACTERS // (max(map(len, labels)) + 6)))
     legend_lines = sum(label.count("\n") + 1 for label in labels) / columns
-    figure.set_size_inches(4.3, 4.8 + 0.2 * legend_lines)
+    figure.set_size_inches(4.3, 4.5 + 0.2 * legend_lines)
     panels = figure.subplots(len(PANELS), sharex=True)
     for axes, (percentile, label) in zip(panels, PANELS.items(), strict=True):
         lines = [

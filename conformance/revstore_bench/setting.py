@@ -68,7 +68,7 @@ def _contenders(run: Run) -> list[Row]:
 
 def _workloads(run: Run) -> list[Row]:
     header = ["workload", "runs as", "data", "disk limits", "rounds", "time measured"]
-    table: list[Row] = [[*header, "file"]]
+    table: list[Row] = [[*header, "history", "file"]]
     for comparison, results in run.comparisons():
         measured = [result for result in results if result.samples]
         table.append(
@@ -79,10 +79,12 @@ def _workloads(run: Run) -> list[Row]:
                 comparison.disk or "none",
                 _span([str(n) for n in sorted(len(r.samples) for r in measured)]),
                 _measured_time(measured),
-                results[0].source,
+                next((r.compaction for r in results if r.compaction), ""),
+                results[0].source if len(run.machines) > 1 else "",
             ]
         )
-    return table if len(run.machines) > 1 else [row[:-1] for row in table]
+    columns = [column for column in zip(*table, strict=True) if any(column[1:])]
+    return list(zip(*columns, strict=True))
 
 
 def describe_data(comparison: Comparison) -> str:
@@ -141,8 +143,6 @@ def workload_notes(comparison: Comparison, results: Sequence[Result]) -> list[st
     if comparison.name.startswith("ycsb-") and not notes:
         notes.append("The file does not say how this differs from the published YCSB.")
     reasons = dict.fromkeys(item for r in results for item in r.left_out.items())
-    histories = dict.fromkeys(r.compaction for r in results if r.compaction)
-    notes += [f"History: {text}." for text in histories]
     return notes + [f"No {get_metric(m).title}: {reason}." for m, reason in reasons]
 
 

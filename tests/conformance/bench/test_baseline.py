@@ -161,8 +161,9 @@ def test_unlike_runs_are_compared_only_on_request(report, spoil, text):
     spoil(new)
     for flags, status in ([], 1), (["--allow-unlike"], 0):
         found, output = report(old, new, *flags)
-        assert (found, "better" in output) == (status, not status)
-        assert text in output.partition("since the baseline")[2]
+        changes = output.partition("since the baseline")[2]
+        assert (found, "better" in changes) == (status, not status)
+        assert text in changes
 
 
 def test_rounds_of_another_length_are_named():

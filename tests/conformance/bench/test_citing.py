@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from revstore import redaction
 from revstore.cli.main import main
 from revstore.version import revstore_version
-from revstore_bench import guide, host, page, software
+from revstore_bench import digest, guide, host, page, software
 from revstore_bench.invocation import without_secrets
 from revstore_bench.results import Comparison, Result, Run, Software, load, save
 from revstore_bench.subjects import CLUSTER, EMBEDDED, parse_subject
@@ -23,6 +23,7 @@ RESULT_FILES = [
     *sorted(REPOSITORY.glob("tests/conformance/bench/testdata/*.parquet")),
     *sorted(REPOSITORY.glob("docs/runs/*.parquet")),
 ]
+FILE_FORMS = ("html", "markdown", "guide")
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99, 1.01, 1.0)
 
 
@@ -53,15 +54,15 @@ def measured(name="ycsb-a", **machine):
 def report(form, files, capsys):
     """Return a report's text without its markup."""
     path = files[0].with_name("page")
-    flags = [f"--{form}={path}"] if form in ("html", "guide") else [f"--{form}"]
+    flags = [f"--{form}={path}"] if form in FILE_FORMS else [f"--{form}"]
     assert main(["bench", "report", *map(str, files), *flags[: form != "text"]]) == 0
     printed = capsys.readouterr().out
     if form == "html":
         return html.unescape(path.read_text())
-    return path.read_text().replace("\\", "") if form == "guide" else printed
+    return path.read_text().replace("\\", "") if form in FILE_FORMS else printed
 
 
-@pytest.mark.parametrize("form", ["text", "html", "guide"])
+@pytest.mark.parametrize("form", ["text", *FILE_FORMS])
 def test_a_report_states_its_setting(form, tmp_path, capsys):
     """It also has each pair, the failures, and the subject that is not ranked."""
     save(measured(), tmp_path / "run.parquet")
@@ -84,7 +85,7 @@ def test_a_report_states_its_setting(form, tmp_path, capsys):
     assert [fact for fact in facts if fact not in text] == []
 
 
-@pytest.mark.parametrize("form", ["text", "html", "guide", "json"])
+@pytest.mark.parametrize("form", ["text", *FILE_FORMS, "json"])
 def test_unlike_files_are_not_merged_in_silence(form, tmp_path, capsys):
     """Other machines, other durability and a replaced workload are all named."""
     first, second = measured(processor="one"), measured(processor="two")
@@ -101,14 +102,6 @@ def test_unlike_files_are_not_merged_in_silence(form, tmp_path, capsys):
     assert "fast differs between the files: not synced and synced" in text
 
 
-def test_a_survivor_is_not_called_equally_fast():
-    """If its only rival has failed, there is no verdict."""
-    run = measured()
-    del run.results[2:]
-    run.results[1].problem = "crashed"
-    assert "Equally fast" not in page.render(run)
-
-
 def test_names_stay_text():
     """Markup in a title, a name or a command is shown, and breaks no table."""
     from markdown_it import MarkdownIt
@@ -117,7 +110,8 @@ def test_names_stay_text():
     run = measured(name, **{host.COMMAND: f"x\n```\n{name}"})
     run.results[0].subject = name
     converter = MarkdownIt().enable("table")
-    for text in (page.render(run), converter.render(guide.render(run, "plots"))):
+    documents = [guide.render(run, "plots"), digest.as_markdown(run)]
+    for text in (page.render(run), *map(converter.render, documents)):
         assert not re.search("<i>|<em>|<a ", text)
         assert "*a*" not in html.unescape(text).replace(name, "")
 
@@ -182,8 +176,14 @@ def test_a_run_records_its_command(tmp_path, monkeypatch, capsys):
 @pytest.mark.slow
 @pytest.mark.sample("0.5.0", "shapes")
 @pytest.mark.parametrize("path", RESULT_FILES, ids=lambda path: path.stem)
-def test_files_of_every_release_open(path, capsys):
-    """Each is reported, and equal to itself as a baseline."""
-    failed = any(result.problem for result in load([path]).results)
+def test_files_of_every_release_open(path, tmp_path, capsys):
+    """Each is reported in every form, and equal to itself as a baseline."""
+    results = load([path]).results
+    failed = any(result.problem for result in results)
     assert main(["bench", "report", str(path), f"--baseline={path}"]) == failed
     assert "Machine:" in capsys.readouterr().out
+    forms = ("html", "markdown", "csv")
+    flags = [f"--{form}={tmp_path / form}" for form in forms]
+    assert main(["bench", "report", str(path), *flags]) == 0
+    for form in forms:
+        assert results[0].subject in (tmp_path / form).read_text()

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from revstore.cli.main import main
-from revstore_bench import vs_etcd
+from revstore_bench import findings, vs_etcd
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
@@ -24,7 +24,6 @@ from revstore_bench.results import Comparison, load
 from revstore_bench.runner import run_all
 from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
-from revstore_bench.verdict import summary
 from revstore_bench.workload import Workload, builtin_workloads
 from tests.support.bench import LMDB, TINY_BUDGET, run
 from tests.support.etcd import needs_etcd
@@ -40,8 +39,12 @@ def test_compare_and_report(
     monkeypatch.chdir(tmp_path)
     Path("mine.toml").write_text("keys = 100\n[mix]\nget = 50\nput = 50\n")
     command = ["bench", "compare", "lmdb", "memory", "raw-sqlite"]
-    assert main([*command, "--workload=mine.toml", f"--minutes={TINY_BUDGET}"]) == 0
-    assert "lmdb" in capsys.readouterr().out
+    command += ["--workload=mine.toml", "--csv=figures.csv"]
+    assert main([*command, f"--minutes={TINY_BUDGET}"]) == 0
+    assert "workload lmdb memory raw-sqlite" in " ".join(
+        capsys.readouterr().out.split()
+    )
+    assert '"mine","embedded","lmdb"' in Path("figures.csv").read_text()
     saved = load([Path("results.parquet")])
     assert [r.subject for r in saved.results] == ["lmdb", "memory", "raw-sqlite"]
     assert all(r.values("rate") and r.values("disk_mb") for r in saved.results)
@@ -91,7 +94,7 @@ def test_time_limit_ends_a_run(tmp_path, monkeypatch):
     outcome = run_all(entries, 0.04, tmp_path, limit_minutes=0.04)
     assert len(outcome.results[0].samples) == 8
     assert [bench.is_torn_down for bench in benches] == [True, True, False]
-    assert summary(outcome)[-1].endswith(": stuck, later.")
+    assert findings.warnings(outcome).lines[-1].endswith(": stuck, later.")
 
 
 @pytest.mark.slow

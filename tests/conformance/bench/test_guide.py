@@ -149,10 +149,10 @@ def test_reports_open_with_the_verdict_and_sort_by_size():
     undecided = steady(5, "2 GB", lmdb=2, rocksdb=1, mykv=3)
     del undecided[0].samples[3:]
     run = Run({"processor": "Pentium"}, results + undecided)
-    leads = [f"x at {size}" for size in sizes]
+    rows = [f"100 % writes, {size}" for size in sizes]
     for page, parts in (
         (render(run, "plots"), ["choose `lmdb`", *sizes, "--html", "Pentium"]),
-        (render_html(run), ["Fastest", *leads, "<img", "Pentium", "<details"]),
+        (render_html(run), ["Pentium", "<th>First place", *rows, "<img", "<details"]),
     ):
         assert sorted(parts, key=page.index) == parts
 

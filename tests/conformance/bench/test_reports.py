@@ -13,7 +13,7 @@ from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report
 from revstore_bench.timeline import is_supported
-from revstore_bench.verdict import find_winner, summary
+from revstore_bench.verdict import find_winner
 
 NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
 
@@ -29,41 +29,6 @@ def results(name: str, **rates: float) -> list[Result]:
 
 def queue_run(**rates: float) -> Run:
     return Run({}, results("queue", **rates))
-
-
-def test_summary() -> None:
-    """The summary ignores raw engines, and reports leads, ties and short runs."""
-    run = queue_run(lmdb=2000, rocksdb=1000, raw_lmdb=9000)
-    assert summary(run) == ["lmdb wins queue (2.00 x)."]
-    for result in run.results:
-        del result.samples[4:]
-    assert summary(run) == ["Too few rounds to tell (increase --minutes): queue."]
-    (line,) = summary(queue_run(lmdb=1000, rocksdb=1000))
-    assert line == "Tied for first place: queue."
-
-
-@pytest.mark.parametrize(
-    ("rates", "lines"),
-    [
-        ({"etcd": 1, "lmdb": 2}, ["lmdb wins queue (2.00 x)."]),
-        ({"etcd": 1, "lmdb": 1}, ["Tied for first place: queue."]),
-        ({"raw_lmdb": 2, "raw_sqlite": 1}, ["raw-lmdb wins queue (2.00 x)."]),
-        (
-            {"etcd": 4, "lmdb": 2, "rocksdb": 1},
-            [
-                "lmdb wins queue (2.00 x).",
-                "etcd leads lmdb: queue.",
-                "etcd leads rocksdb: queue.",
-            ],
-        ),
-    ],
-)
-def test_summary_with_references(rates, lines):
-    """It is not empty, and a backend that wins does not hide that etcd is faster."""
-    run = queue_run(**rates)
-    for result in run.results:
-        result.samples *= 2  # Three pairs need more rounds than one.
-    assert summary(run) == lines
 
 
 @pytest.mark.parametrize("lead", [1.0, 1.05, 1.09, 1.11, 3.4])
@@ -103,14 +68,14 @@ def test_failed_candidate_is_not_a_loser():
 def test_report_shows_the_trade_off():
     """A small lead at six times the wear is a tie, which the wear breaks."""
     run = queue_run(lmdb=1050, rocksdb=1000)
-    run.machine.update(processor="<one>", noise="7%")
+    run.machine.update(processor="<one>")
     run.results[0].samples[-1]["written"] = 60
     run.results[1].samples[-1]["written"] = 10
     html = render_html(run)
-    assert "Fastest" not in html
-    assert "lmdb needs 6.0 times the disk wear of rocksdb" in html
-    assert html.index("Equally fast") < html.index("&lt;one&gt;; noise: 7%")
-    assert html.count("<u style") == 2
+    assert html.count("class='cell tied'") == 2
+    opening = html.partition("<h2>")[0]
+    assert "lmdb needs 6.0 times the disk wear of rocksdb" in opening
+    assert "&lt;one&gt;" in opening
     assert weigh(run)[0] == "rocksdb"
 
 
@@ -127,7 +92,6 @@ def test_durability_classes_are_ranked_separately() -> None:
     """A store that can lose acknowledged writes never beats a durable one."""
     run = queue_run(lmdb=1000, relaxed=9000)
     run.results[1].durability = "not synced"
-    assert summary(run)[0].startswith("relaxed is not ranked against lmdb")
     verdict = find_winner(run.results)
     assert verdict is not None
     assert verdict.winners == ["lmdb"]
@@ -168,12 +132,3 @@ def test_later_file_replaces_a_comparison(tmp_path: Path) -> None:
     save(Run(machine, results("b", rocksdb=1.0)), second)
     found = [(r.comparison.name, r.subject) for r in load([first, second]).results]
     assert found == [("a", "lmdb"), ("b", "rocksdb")]
-
-
-def test_summary_names_a_subject_that_failed_midway():
-    """Its earlier rounds give no verdict, which could hide the failure."""
-    run = queue_run(lmdb=2000, rocksdb=1000)
-    run.results[1].problem = "the disk is full"
-    assert summary(run) == [
-        "rocksdb failed during queue: the disk is full",
-    ]

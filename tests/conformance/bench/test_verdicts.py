@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from revstore_bench.results import Comparison, Result, Run
+from revstore_bench.results import Comparison, Result
 from revstore_bench.schedules import Budget, UntilVerdict
 from revstore_bench.statistics import FALSE_POSITIVE_RATE
 from revstore_bench.subjects import DURABLE, RELAXED, parse_subject
-from revstore_bench.verdict import LEAD_MIN, find_winner, rank_pairs, summary
+from revstore_bench.verdict import LEAD_MIN, find_winner, rank_pairs
 
 SEED = 5
 
@@ -83,7 +83,6 @@ def test_decided_pairs_are_ranked_below_an_open_one():
     assert "too few rounds to tell a and b apart" in verdict.text
     notes = [note.partition(":")[0] for note in verdict.notes]
     assert notes == ["a and b", "a leads etcd", "b leads etcd"]
-    assert "b leads etcd: load." in summary(Run({}, results))
 
 
 def test_unlike_and_failed_subjects_are_named():
@@ -95,7 +94,6 @@ def test_unlike_and_failed_subjects_are_named():
     assert verdict.winners == ["a"]
     unlike = "lax is not ranked against a, because its writes are not synced"
     assert verdict.notes == [unlike, "broken is not ranked, because it failed"]
-    assert f"{unlike}: load." in summary(Run({}, results))
 
 
 @pytest.mark.parametrize(
