@@ -126,7 +126,7 @@ class BackendCapabilities(msgspec.Struct, frozen=True):
     compact: bool = False
     """True if ``compact`` returns space to the file system."""
     reuses_space: bool = False
-    """True if freed space is reused, so quotas count used bytes, not file sizes."""
+    """True if freed space is reused, so quotas count at most the used bytes."""
     checksums: bool = False
     """True if the engine verifies all that it reads, including its own index, and raises
     CorruptionError for damage. Otherwise the store adds a checksum to each row."""
