@@ -37,7 +37,8 @@ from revstore_member.state.mvcc.rows.meta_row import (
     decode_state,
     encode_state,
 )
-from revstore_member.state.mvcc.tables import CLUSTER, KEYSPACES, META
+from revstore_member.state.mvcc.rows.parked import ParkedView
+from revstore_member.state.mvcc.tables import CLUSTER, CURRENT, KEYSPACES, META
 from revstore_member.state.mvcc.writes.flush import FlushJob
 from revstore_member.state.requests import OnResponse, Tag
 from revstore_member.state.snapshot.install import Installation
@@ -327,6 +328,19 @@ def applied_index_first() -> Sequence[Patch]:
             self.error = exc
 
     return [(FlushJob, "run", run)]
+
+
+@mutant()
+def parked_row_is_live() -> Sequence[Patch]:
+    """A lookup overlooks the mark of a deleted row that was not moved."""
+    original = ParkedView.get
+
+    def get(self: ParkedView, keyspace: str, key: bytes) -> bytes | None:
+        if keyspace == CURRENT:
+            return self._engine.get(keyspace, key)
+        return original(self, keyspace, key)
+
+    return [(ParkedView, "get", get)]
 
 
 def _after_install(change: Callable[[Backend], None]) -> Sequence[Patch]:

@@ -196,6 +196,9 @@ class Node(Machine):
             threaded=False,
             mode=self._mode,
         )
+        if self.number % 2:
+            # Members that park their deleted rows must agree with those that move them.
+            self.replica.store.flushes.room.use(lambda: 0)
         self.disk.is_set_aside = False
         if self.has_old_log:
             text = f"{self.name} may vote with a log that it knows to be outdated"

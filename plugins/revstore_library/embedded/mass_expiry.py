@@ -5,7 +5,7 @@ page for each key. In key order, neighbours share that page. The deletions are o
 logged transactions, and only a shortcut: the revocations delete whatever is left.
 
 A deleted value is copied to the history before its old pages are free. Flushing often
-keeps that within the reserve of a full disk.
+keeps the files from growing by all of them.
 """
 
 from __future__ import annotations

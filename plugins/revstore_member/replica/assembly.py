@@ -254,6 +254,7 @@ class Assembly(ABC):
             progress=self.progress,
             members=self.member_summary,
         )
+        self.store.flushes.room.use(self.reserve.measure_room_for_moves)
         self.entry_intake = EntryIntake(self.reserve)
 
     def _limit_inbox(self, parts: Parts) -> Inbox:

@@ -24,6 +24,7 @@ QUICK = (
     "exact-deadlines",
     "lost-logs-campaign",
     "new-log-counts-at-once",
+    "parked-row-is-live",
 )
 SEEDS_TO_REACH_A_PATCH = 10
 

@@ -29,6 +29,7 @@ from revstore_library.store.calls import Call
 from revstore_library.store.methods import DELETE, TXN
 from revstore_lmdb import free_pages
 from revstore_member.replica.replica import Replica
+from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from revstore_member.state.requests import Tag
 from revstore_rocksdb import deleted_runs, ingest, journal
 from revstore_wal import files
@@ -118,6 +119,9 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
     # Write zeros ahead in the log on any file system.
     files.OsFiles.suits_zeros = lambda *_: True  # type: ignore[method-assign]
+    # About every other flush finds no room, and parks its deleted rows.
+    disk = Random(plan.seed)
+    DiskRoom.fits = lambda *_: disk.random() < 0.5  # type: ignore[method-assign]
     if plan.ingests:
         ingest.ROWS_MIN, deleted_runs.RUN_ROWS_MIN = 12, 2
     if plan.skips_log:

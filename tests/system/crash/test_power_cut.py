@@ -9,9 +9,11 @@ write.
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from tests.system.crash.power import PowerRun
 
 POINTS = {"memory": 250, "lmdb": 200, "rocksdb": 150}
@@ -37,6 +39,9 @@ def test_nothing_acknowledged_is_lost(
     """After any power cut, a member recovers a prefix with all acknowledged writes."""
     if kind == "rocksdb":  # Some of these small batches then skip its log.
         monkeypatch.setattr("revstore_rocksdb.journal.TABLE_SHARE_MIN", 1e-4)
+    # About every other flush finds no room, and parks its deleted rows.
+    disk = Random(seed)
+    monkeypatch.setattr(DiskRoom, "fits", lambda room, size: disk.random() < 0.5)
     target = POINTS[kind] * (20 if long_run else 1)
     purges = 0 if kind == "memory" else target // 10
     runs: list[PowerRun] = []

@@ -26,7 +26,7 @@ def check_server(directory, backend, wanted):
             assert stored.accounts(client) == wanted["accounts"]
 
 
-@pytest.mark.sample("*-killed*", f"{PREVIOUS_RELEASE}/*")
+@pytest.mark.sample("*-killed*", f"{PREVIOUS_RELEASE}/*", "format-4/*")
 @pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
 def test_embedded_directory_opens(archive, tmp_path):
     """An old embedded store has all its data, accepts writes, and opens again."""

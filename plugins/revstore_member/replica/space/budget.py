@@ -70,7 +70,7 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
         in_log = self.log_capacity_bytes() - log_reserve - self._in_flight_bytes()
         # The unflushed writes are in the log already.
         in_log += self.unflushed_bytes
-        return min(in_log, self._backend_room_bytes() - self.unapplied_bytes)
+        return min(in_log, self.backend_room_bytes() - self.unapplied_bytes)
 
     def margin_bytes(self) -> float:
         """Return the room that is more than a flush or a purge of the log gives back."""
@@ -103,7 +103,8 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
             needed = REFILL_GROWTH * rows_bytes
         return max(needed + FULL_BYTES - self._backend_free_bytes(), 0)
 
-    def _backend_room_bytes(self) -> float:
+    def backend_room_bytes(self) -> float:
+        """Like ``room_bytes``, for the backend's volume alone."""
         free = self._backend_free_bytes() + self._reusable_bytes() - FULL_BYTES
         free -= self._log_claim_bytes() + self._in_flight_bytes()
         in_use = self.stats.size_in_use_bytes

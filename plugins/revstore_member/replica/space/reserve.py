@@ -86,6 +86,15 @@ class Reserve:
             usage = replace(usage, log_free_bytes=inf)
         return replace(self.budget, usage=usage)
 
+    def measure_room_for_moves(self) -> float:
+        """Return the bytes of rows that a flush may copy in the backend. Thread-safe."""
+        if self._volumes is None:
+            return inf
+        # Free pages do not count, because a backup may be holding them.
+        in_use = self._store.size_in_use_bytes
+        budget = replace(self.measure_budget(), stats=BackendStats(in_use, in_use))
+        return budget.backend_room_bytes()
+
     def fits_copy(self, size_bytes: int) -> bool:
         """Return whether the member can write a copy of this size, and go on working."""
         return self.measure_budget().fits_copy(size_bytes)
@@ -93,6 +102,7 @@ class Reserve:
     def fits_flush(self) -> bool:
         """Return whether the backend's volume has room for the unflushed writes."""
         unflushed = self._store.flushes.unflushed_bytes()
+        unflushed += self._store.layers.active.deletion_overhead_bytes()
         return replace(self.measure_budget(), unflushed_bytes=unflushed).fits_flush()
 
     def _estimate_unapplied(self) -> int:

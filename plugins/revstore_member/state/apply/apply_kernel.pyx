@@ -23,6 +23,7 @@ from revstore_member.state.lease.lessor import TTL_MAX_S
 from revstore_member.state.mvcc.rows.changes import INDEX_EVERY
 from revstore_member.state.mvcc.reads.query import RangeQuery
 from revstore_member.state.mvcc.tables import LEASE, LEASE_KEY
+from revstore_member.state.mvcc.writes.write import PREV_BYTES_MAX
 from revstore_member.state.plans import STEP_OPS, PutPlan, TxnPlan
 from revstore.types import ApplyResult, Event
 
@@ -55,6 +56,8 @@ cdef bytes SUCCEEDED = b"\x10\x01"
 cdef bytes DELETED_ONE = b"\x10\x01"
 cdef bytes COUNT_ONE = b"\x20\x01"
 cdef uint64_t INDEX_MASK = INDEX_EVERY - 1
+# ``WriteTxn`` keeps no more deleted rows than this in the events.
+cdef size_t DELETED_BYTES_MAX = PREV_BYTES_MAX
 cdef object ABSENT = object()
 
 cdef str UNUSUAL = "unusual"
@@ -133,6 +136,8 @@ cdef class Writes:
             return row
         if type(op) is PutPlan:
             body = self.put(op, key, row)
+        elif span_of(row).size > DELETED_BYTES_MAX:
+            return NOT_SMALL
         else:
             body = self.delete(op, key, row)
         return ApplyResult(self.commit(), body)
@@ -146,6 +151,7 @@ cdef class Writes:
         cdef list rows = []
         cdef list parts = [SUCCEEDED]
         cdef Py_ssize_t position
+        cdef size_t deleted_bytes = 0
         if plan.is_nested or plan.has_ranges or plan.width > STEP_OPS:
             return NOT_SMALL
         ops = plan.success
@@ -170,6 +176,10 @@ cdef class Writes:
                 if key in changed:
                     return REPEATED_KEY
                 changed.add(key)
+            if type(op) is DeleteRangeRequest:
+                deleted_bytes += span_of(row).size
+                if deleted_bytes > DELETED_BYTES_MAX:
+                    return NOT_SMALL
             keys.append(key)
             rows.append(row)
         for position in range(len(keys)):

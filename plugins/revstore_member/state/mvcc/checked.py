@@ -55,7 +55,8 @@ from revstore_member.state.mvcc.rows.meta_row import (
     encode_state,
     read_ledger,
 )
-from revstore_member.state.mvcc.tables import CURRENT, META
+from revstore_member.state.mvcc.tables import CURRENT, META, PARKED, REPLACED
+from revstore_member.state.mvcc.writes import parking
 from revstore_member.state.observers import Observers
 
 _REMOVE_ROWS = 2048
@@ -176,12 +177,16 @@ class CheckedBackend(Backend):
         batch: WriteBatch,
         durability: Durability,
         previous: Previous | None = None,
+        parked: Mapping[bytes, int] | None = None,
     ) -> None:
         """See ``Backend.write``. The only change allowed in META is a new state.
 
         Rows that are overwritten or deleted are read first, unless in ``previous``.
         With ``previous``, puts must be sorted and unique, no key may be both put and
         deleted, and there must be no range deletes.
+
+        ``parked`` has keys that the batch deletes from CURRENT, each with a revision.
+        Their rows become that revision's in REPLACED, without being copied.
         """
         with self.lock:
             with self.snapshot() as view:
@@ -193,6 +198,12 @@ class CheckedBackend(Backend):
                         staged.add(name, staged.normalize(name, changes), {})
                     else:
                         staged.add(name, changes, previous.get(name, {}))
+                try:
+                    staged.release_parked()
+                    staged.park(parked or {})
+                except CorruptionError as exc:
+                    self.report(exc)
+                    raise
                 meta = batch.keyspaces.get(META)
                 if meta is not None and meta.puts:
                     staged.state = decode_state(meta.puts[-1][1])
@@ -307,6 +318,7 @@ class _Staged:
         self.batch = WriteBatch()
         self.deltas: dict[str, Delta] = {}
         self.state: StoreState | None = None
+        self._parked_rows = view.ledger.parked_rows
 
     def keep_state(self) -> None:
         row = self._view.get(META, STATE_KEY)
@@ -324,7 +336,9 @@ class _Staged:
                 kept_bytes = 0 if delta.cleared else value_bytes[name]
                 value_bytes[name] = kept_bytes + delta.value_bytes
         tallies = {name: t for name, t in sorted(tallies.items()) if t != EMPTY}
-        return replace(old, tallies=tallies, value_bytes=value_bytes)
+        return replace(
+            old, tallies=tallies, value_bytes=value_bytes, parked_rows=self._parked_rows
+        )
 
     def add(
         self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
@@ -337,7 +351,7 @@ class _Staged:
             delta.cleared = True
         elif puts or changes.deletes:
             # History is appended, and keys after the last row need no lookup.
-            end = self._end(name)
+            end = self._end(name, changes)
             for part in chunks(
                 puts, 0, bisect_left(puts, end, key=_get_key), _REMOVE_ROWS
             ):
@@ -367,7 +381,37 @@ class _Staged:
         normal.puts = sorted(puts.items())
         return normal
 
-    def _end(self, name: str) -> bytes:
+    def release_parked(self) -> None:
+        """Adapt the staged changes to the rows that are already parked."""
+        if self._view.parked is not None:
+            keys = parking.release(self.batch, self._view.parked)
+            self.batch.keyspace(PARKED).deletes = keys
+            self._parked_rows -= len(keys)
+
+    def park(self, revisions: Mapping[bytes, int]) -> None:
+        """See ``CheckedBackend.write``. Call this last."""
+        if not revisions:
+            return
+        delta = self.deltas.setdefault(REPLACED, Delta())
+        end = self._stored_end(REPLACED)
+        for rows, sums in parking.park(self.batch, self._view, revisions):
+            row_keys = list(map(_get_key, rows))
+            # A crash may have ended an attempt to copy them. Stubs replace those copies.
+            self._remove(REPLACED, list(filter(end.__gt__, row_keys)), {})
+            delta.added_keys += row_keys
+            delta.added += sums
+            delta.value_bytes += size_of_values(rows)
+        self._parked_rows += len(revisions)
+
+    def _end(self, name: str, changes: KeyspaceBatch) -> bytes:
+        """Return a key from which on the changes meet no stored row."""
+        if name == CURRENT and self._view.parked is not None:
+            # The search for the last live row might pass over all parked ones.
+            last_put = changes.puts[-1][0] if changes.puts else b""
+            return max([last_put, *changes.deletes]) + b"\0"
+        return self._stored_end(name)
+
+    def _stored_end(self, name: str) -> bytes:
         """Return a key that is greater than those of all stored rows."""
         for pairs in self._view.scan(name, b"", None, reverse=True, limit=1):
             return pairs[0][0] + b"\0"

@@ -19,6 +19,7 @@ from revstore_member.state.mvcc.head import Head
 from revstore_member.state.mvcc.history.compaction import Compactor
 from revstore_member.state.mvcc.options import StoreOptions
 from revstore_member.state.mvcc.tables import CURRENT
+from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from revstore_member.state.mvcc.writes.flush import FlushJob
 from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
 from revstore_member.state.mvcc.writes.overlay import Overlay
@@ -41,6 +42,7 @@ class Flushes:
         self._on_freeze = on_freeze
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self.limits = FlushLimits(options, backend.capabilities.flush_bytes)
+        self.room = DiskRoom()
 
     def reset(self, compactor: Compactor) -> None:
         """Start over with a store that has just been loaded from a synced backend."""
@@ -83,7 +85,10 @@ class Flushes:
 
     def overloaded(self) -> bool:
         """Return whether writes should wait, because too much data is unflushed."""
-        return self.limits.is_exceeded(self._head.layers)
+        layers = self._head.layers
+        if layers.parked is not None:
+            layers.active.count_unparked(layers.parked)
+        return self.limits.is_exceeded(layers)
 
     def unflushed_bytes(self) -> int:
         """Estimate backend growth once everything has been flushed."""
@@ -116,7 +121,7 @@ class Flushes:
         )
         level = Durability.SYNC if sync else Durability.ORDERED
         self._job = job = FlushJob(
-            self._backend, overlay, state, min(level, self._durability)
+            self._backend, overlay, state, min(level, self._durability), self.room
         )
         self._on_freeze(overlay)
         self._dirty_since = None

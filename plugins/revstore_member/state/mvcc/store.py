@@ -117,6 +117,7 @@ class Store(Head):
             options.compaction_batch_limit,
             options.compaction_hashes,
             self.flushes.limits,
+            self.flushes.room,
         )
         self.flushes.reset(self._compactor)
 
@@ -133,7 +134,7 @@ class Store(Head):
         """
         layers = self.layers
         old = layers.snapshot
-        layers.snapshot = SuspendedSnapshot(self.system)
+        layers.use_view(SuspendedSnapshot(self.system))
         self.layers = Layers(layers.snapshot, layers.base)
         self.system.move_to(self.layers)
         # Reads in progress now reach the suspended view, and fail.
@@ -529,7 +530,7 @@ class Store(Head):
         if not self.flushes.is_running and not self._suspended:
             layers = self.layers
             old = layers.snapshot
-            layers.snapshot = self.backend.snapshot()
+            layers.use_view(self.backend.snapshot())
             old.close()
 
     @property

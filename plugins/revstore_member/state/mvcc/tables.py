@@ -39,11 +39,13 @@ SYSTEM_KEYSPACES: tuple[str, ...] = (LEASE, ALARM, AUTH, CLUSTER)
 
 FORMAT_1_LOG = "log"
 FORMAT_1_INDEX = "index"
-"""Legacy keyspaces from data format 1; emptied by ``migrations``."""
+"""Keyspaces of data format 1, which ``migrations`` empties for the two uses below."""
 
 SUPERSEDED = FORMAT_1_LOG
 """Changes overwritten by a later change to the same key in the same revision, keyed as
 in etcd (``log_key``). Only etcd members accept such transactions."""
+PARKED = FORMAT_1_INDEX
+"""User key -> a ``parked.Mark``, if the key's row in CURRENT is a deleted one."""
 
 KEYSPACES: tuple[str, ...] = (
     CURRENT,
@@ -81,6 +83,11 @@ def revision_prefix(main: int, deleted: bool) -> bytes:
 def put_key(main: int, key: bytes) -> bytes:
     """Return the row key of a put in CHANGES, and of any replaced row in REPLACED."""
     return revision_prefix(main, False) + key
+
+
+def user_key(row_key: bytes) -> bytes:
+    """Return the key in a result of ``put_key``."""
+    return row_key[1 + row_key[0] :]
 
 
 def deletion_key(main: int, sub: int) -> bytes:

@@ -9,7 +9,7 @@ Invariants:
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, chain, compress, pairwise, starmap
 from typing import TypeVar
@@ -17,7 +17,7 @@ from typing import TypeVar
 import google_crc32c
 import msgspec
 
-from revstore.common.gil import chunks
+from revstore.common.gil import pause_if_due
 from revstore.common.steps import Job, Steps
 from revstore.interfaces.backend import Pair
 from revstore_member.state.mvcc.checks.checked_view import CHECKS, CheckedView, damaged
@@ -29,7 +29,7 @@ from revstore_member.state.mvcc.checks.checksums import (
     seed_of,
     size_of_values,
 )
-from revstore_member.state.mvcc.checks.findings import tally_finding
+from revstore_member.state.mvcc.checks.findings import row_finding, tally_finding
 from revstore_member.state.mvcc.tables import META
 
 T = TypeVar("T")
@@ -40,6 +40,7 @@ BATCH_BYTES = 1 << 20
 JOB_S = 0.02
 """The longest that a job should take, since other jobs and a shutdown wait for it."""
 _FIRST_JOB_ROWS = 64
+_FIRST_LOOKUP_ROWS = 4
 _UNCONFIRMED = -2
 """The kernel's code for a miss that only the view can confirm."""
 _CHUNK_ROWS = 64
@@ -215,13 +216,45 @@ def find_checksums(
             present = [key for key, code in zip(keys, codes, strict=True) if code >= 0]
             sums = [code for code in codes if code >= 0]
             keys = list(compress(keys, map(_UNCONFIRMED.__eq__, codes)))
-    for part in chunks(keys):
-        stored = zip(part, view.get_many(keyspace, part), strict=True)
+    for stored in _look_up(view, keyspace, keys):
         pairs = [(key, row) for key, row in stored if row is not None]
         present += [key for key, _ in pairs]
         sums += checksums(keyspace, pairs)
         size += size_of_values(pairs)
     return present, sums, size
+
+
+def read_rows(
+    view: CheckedView, keyspace: str, keys: Sequence[bytes]
+) -> Iterator[list[Pair]]:
+    """Yield the rows with these keys, in chunks of about ``BATCH_BYTES``.
+
+    Raises:
+        CorruptionError: a row is damaged or missing.
+        StorageError: the backend failed.
+    """
+    for stored in _look_up(view, keyspace, keys):
+        pairs: list[Pair] = []
+        for key, row in stored:
+            if row is None:
+                raise damaged(view, row_finding(keyspace, key, "the row is missing"))
+            pairs.append((key, row))
+        yield pairs
+
+
+def _look_up(
+    view: CheckedView, keyspace: str, keys: Sequence[bytes]
+) -> Iterator[Iterable[tuple[bytes, bytes | None]]]:
+    """Yield keys with their values, in chunks that follow the size of the last one."""
+    count = _FIRST_LOOKUP_ROWS
+    done = 0
+    while part := keys[done : done + count]:
+        rows = view.get_many(keyspace, part)
+        yield zip(part, rows, strict=True)
+        done += len(part)
+        size = sum(map(len, filter(None, rows)))
+        count = min(fitting_rows(len(part), size, BATCH_BYTES), 2 * count, _CHUNK_ROWS)
+        pause_if_due()
 
 
 class KeyspaceReader:

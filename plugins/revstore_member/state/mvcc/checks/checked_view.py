@@ -45,7 +45,8 @@ from revstore_member.state.mvcc.checks.findings import (
 )
 from revstore_member.state.mvcc.checks.key_filter import KeyFilter
 from revstore_member.state.mvcc.rows.meta_row import read_ledger
-from revstore_member.state.mvcc.tables import CURRENT, META
+from revstore_member.state.mvcc.rows.parked import ParkedView
+from revstore_member.state.mvcc.tables import CURRENT, META, PARKED
 
 if TYPE_CHECKING:
     from revstore_member.state.mvcc.checks import checks_kernel
@@ -107,6 +108,14 @@ def handle_error(exc: Exception, report: Report) -> None:
         raise StorageError(f"the backend failed: {exc!r}") from exc
 
 
+def _parked_view(engine: Snapshot, ledger: Ledger, report: Report) -> ParkedView:
+    if isinstance(engine, ParkedView):
+        return engine
+    # PARKED needs no tally of its own: a lost mark adds a row to CURRENT.
+    marks = CheckedView(engine, Ledger(sealed=ledger.sealed), report, {PARKED})
+    return ParkedView(engine, marks, CHECKSUM_BYTES if ledger.sealed else 0)
+
+
 class CheckedView(Snapshot):
     """See the invariants above. Every read may raise CorruptionError."""
 
@@ -122,6 +131,11 @@ class CheckedView(Snapshot):
 
         ``key_filter`` must be older than the engine's view.
         """
+        self.parked: ParkedView | None = None
+        """The same as ``engine`` if there are parked rows, which that then hides."""
+        if ledger.parked_rows:
+            engine = self.parked = _parked_view(engine, ledger, report)
+            key_filter = None  # A step of filling it might pass over all of them.
         self.engine = engine
         self.ledger = ledger
         self.report = report
@@ -250,6 +264,17 @@ class CheckedView(Snapshot):
 
         Kernel: ``checks_kernel.count`` (tests/system/kernels/compare_ranges.py).
         """
+        end = self.cut(lo, hi) if keyspace == CURRENT else hi
+        count, resume = self._count_some(keyspace, lo, end, limit)
+        return count, end if resume is None and end != hi else resume
+
+    def cut(self, lo: bytes, hi: bytes | None) -> bytes | None:
+        """See ``ParkedView.cut``."""
+        return hi if self.parked is None else self.parked.cut(lo, hi)
+
+    def _count_some(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> tuple[int, bytes | None]:
         # No key sorts between the empty key and a single zero byte.
         is_whole = lo <= b"\0" and hi is None
         if (code := CHECKS.code) and self._sealed and not is_whole:
@@ -350,6 +375,8 @@ class CheckedView(Snapshot):
         size = 0
         if expected.rows > AUDIT_ROWS_MAX:
             return
+        if keyspace == CURRENT and self.cut(b"", None) is not None:
+            return  # It is small only without its parked rows.
         limit = expected.rows + 1
         for pairs in self.engine.scan(
             keyspace, b"", None, limit=limit, chunk=_AUDIT_CHUNK
@@ -561,10 +588,18 @@ class CheckedView(Snapshot):
                 self._value(keyspace, *pair)
         if before is not None and before[0] >= lo:
             raise row_finding(keyspace, before[0], findings.UNREACHABLE).error()
-        if after is not None and (hi is None or after[0] < hi):
+        if (
+            after is not None
+            and (hi is None or after[0] < hi)
+            and not self._is_parked(keyspace, after[0])
+        ):
             raise row_finding(keyspace, after[0], findings.UNREACHABLE).error()
         start = b"" if before is None else before[0] + b"\0"
         self._gaps[keyspace] = [(start, None if after is None else after[0]), *gaps[:1]]
+
+    def _is_parked(self, keyspace: str, key: bytes) -> bool:
+        parked = self.parked
+        return keyspace == CURRENT and parked is not None and bool(parked.mark(key))
 
 
 def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:

@@ -64,6 +64,8 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
 
     Empty if unknown, because a writer that does not maintain this field drops it.
     """
+    parked_rows: int = 0
+    """See ``rows.parked``. The other fields count these rows under REPLACED."""
 
     @staticmethod
     def of_empty_store(sealed: bool) -> Ledger:

@@ -60,13 +60,13 @@ class KeySums:
 def _effect(view: CheckedView, events: Sequence[Event]) -> tuple[int, int]:
     """Return the amounts that flushed changes added to the two sums."""
     written = [(event.key, event.kv) for event in events if not event.deleted]
-    removed, archived = [], []
+    live = sum(checksums(CURRENT, written))
+    history = 0
     for event in events:
         row_key, row = put_key(event.revision, event.key), event.prev
         if row is None and event.deleted:
             row = view.get(REPLACED, row_key)  # Large deletions omit their rows.
         if row is not None:
-            removed.append((event.key, row))
-            archived.append((row_key, row))
-    live = sum(checksums(CURRENT, written)) - sum(checksums(CURRENT, removed))
-    return live, sum(checksums(REPLACED, archived))
+            live -= checksums(CURRENT, [(event.key, row)])[0]
+            history += checksums(REPLACED, [(row_key, row)])[0]
+    return live, history

@@ -36,7 +36,13 @@ from revstore_member.state.mvcc.checks.findings import (
 from revstore_member.state.mvcc.history.history import find_written_rows
 from revstore_member.state.mvcc.rows.changes import decode_change
 from revstore_member.state.mvcc.rows.meta_row import read_ledger
-from revstore_member.state.mvcc.tables import CHANGES, CURRENT, META, ROW_KEYSPACES
+from revstore_member.state.mvcc.tables import (
+    CHANGES,
+    CURRENT,
+    META,
+    PARKED,
+    ROW_KEYSPACES,
+)
 
 STEP_BYTES = 1 << 20
 DISORDER_MAX = 100
@@ -260,6 +266,7 @@ def check_view(
     except CorruptionError as exc:
         yield Part(META, [], [Finding(META, f"{exc}")], 0)
         ledger, has_tallies = _guess_ledger(engine), False
+    engine = _quiet_view(engine, ledger).engine  # It accounts for parked rows.
     total = ledger.rows_total
     walks = {name: _Walk(name) for name in ROW_KEYSPACES}
     for name, walk in walks.items():
@@ -325,13 +332,17 @@ def _without_cycles(chunks: Iterator[list[Pair]]) -> Iterator[list[Pair]]:
 
 def _guess_ledger(engine: Snapshot) -> Ledger:
     """Return a ledger without tallies for a store whose META row is lost."""
-    sealed = Ledger(sealed=True)
+    # Otherwise deleted keys would pass for live ones.
+    parked_rows = 0
+    with suppress(CorruptionError):
+        parked_rows = len(engine.scan_keys(PARKED, b"", None, 1))
+    sealed = Ledger(sealed=True, parked_rows=parked_rows)
     for name in ROW_KEYSPACES:
         with suppress(CorruptionError):
             for pairs in engine.scan(name, b"", None, limit=_CHUNK):
                 if any(sealed.is_intact(name, *pair) for pair in pairs):
                     return sealed
-    return Ledger(sealed=False)
+    return Ledger(sealed=False, parked_rows=parked_rows)
 
 
 def _lost_keys(engine: Snapshot, ledger: Ledger) -> Iterator[list[Finding]]:

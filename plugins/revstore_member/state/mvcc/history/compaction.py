@@ -43,6 +43,7 @@ from revstore_member.state.mvcc.tables import (
     revision_prefix,
     version_key,
 )
+from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
 from revstore_member.state.mvcc.writes.layers import Layers
 
@@ -50,6 +51,10 @@ _HASHES_MAX = 10
 _PENDING_MAX = 10
 _BACKLOG_MAX = 10_000
 """Number of unflushed deletes at which compaction pauses in an idle store."""
+_TIGHT_BACKLOG_MAX = 250
+"""The same on a disk that has no room for ``_BACKLOG_BYTES``."""
+_BACKLOG_BYTES = 128 << 20
+"""Each delete may copy a page in each of three keyspaces, before the old ones are free."""
 _BACKLOG_PER_CHANGE = 2
 """Each unflushed change allows this many more. It makes one row obsolete on average, so
 compaction gains on any rate of writes."""
@@ -66,7 +71,10 @@ class Compactor:
         batch_limit: int,
         with_hashes: bool,
         flush_limits: FlushLimits,
+        room: DiskRoom,
     ) -> None:
+        self._room = room
+        self._backlog_max = _BACKLOG_MAX
         self._flush_limits = flush_limits
         self._layers = layers
         self._open_view = open_view
@@ -128,7 +136,7 @@ class Compactor:
         changes = max(len(active.events), len(flushing.events))
         backlog = len(active.compacted.get(CHANGES, ()))
         # On a slow disk, the log's syncs would wait behind the pages of so many deletes.
-        backlog_max = _BACKLOG_MAX * self._flush_limits.room_share
+        backlog_max = self._backlog_max * self._flush_limits.room_share
         return backlog >= backlog_max + _BACKLOG_PER_CHANGE * changes
 
     @contextmanager
@@ -185,6 +193,8 @@ class Compactor:
         goal = min([target, *self._pins])
         if goal <= self.finished:
             return False
+        has_room = self._room.fits(_BACKLOG_BYTES)
+        self._backlog_max = _BACKLOG_MAX if has_room else _TIGHT_BACKLOG_MAX
         self._goal = goal
         # Deletions at the previous pass's last revision were kept for watchers; remove
         # them now.

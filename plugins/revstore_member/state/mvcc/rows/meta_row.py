@@ -23,6 +23,8 @@ from revstore_member.state.mvcc.tables import META, REPLACED, ROW_KEYSPACES
 FORMAT = ROW_FORMAT
 PLAIN_FORMAT = 2
 """The same layout without checksums, in which snapshots carry their rows."""
+PARKED_FORMAT = 4
+"""The same layout with parked rows, which a program for format 3 would take for live."""
 STATE_KEY = b"state"
 
 _CRC_FIELD = b',"crc":"%08x"}'
@@ -74,6 +76,8 @@ _decode_conversion = msgspec.json.Decoder(_Conversion).decode
 
 def encode_state(state: StoreState) -> bytes:
     """Encode the META row."""
+    if state.ledger is not msgspec.UNSET and state.ledger.parked_rows:
+        state = msgspec.structs.replace(state, format=PARKED_FORMAT)
     row = msgspec.json.encode(state)
     if state.format < FORMAT:
         return row
@@ -103,16 +107,17 @@ def decode_state(row: bytes) -> StoreState:
         stored = _decode_version(row)
         version = stored.format
         # A single damaged field must not make the row pass for another format.
-        if version == FORMAT or stored.ledger or stored.crc:
+        if version in (FORMAT, PARKED_FORMAT) or stored.ledger or stored.crc:
             body = row[:-_CRC_FIELD_BYTES]
             if row[len(body) :] != _CRC_FIELD % extend(0, body):
                 raise CorruptionError("the meta row does not match its checksum")
-        if version > FORMAT:
+        if version > PARKED_FORMAT:
             raise FormatError(
                 f"the store has data format {version}, but this version reads up to"
-                f" {FORMAT}: use the version that wrote it, or a newer one"
+                f" {PARKED_FORMAT}: use the version that wrote it, or a newer one"
             )
-        return _decode(row)
+        # Only the ledger tells the rest of the store about parked rows.
+        return msgspec.structs.replace(_decode(row), format=min(version, FORMAT))
     except (msgspec.MsgspecError, UnicodeError) as exc:
         raise CorruptionError(f"meta row {row[:80]!r} cannot be read: {exc}") from exc
 

@@ -9,12 +9,13 @@ Invariants:
    is written, and after a crash the same entries write the same rows again.
 4. Requests wait while this thread holds the GIL, so large lists are processed, sorted
    and freed in chunks (``common.gil``).
+5. Deleted rows are copied to REPLACED only if the disk has room (``rows.parked``).
 """
 
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Iterator
+from collections.abc import Mapping
 from operator import itemgetter
 from typing import Any
 
@@ -25,9 +26,7 @@ from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.backend import Durability, KeyspaceBatch, Pair, WriteBatch
 from revstore.types import Event
 from revstore_member.state.mvcc.checked import CheckedBackend, Previous
-from revstore_member.state.mvcc.checks.checked_view import damaged
 from revstore_member.state.mvcc.checks.checksums import FLUSH
-from revstore_member.state.mvcc.checks.findings import row_finding
 from revstore_member.state.mvcc.rows.changes import FIRST_PUT, deletion_value, put_value
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, StoreState, encode_state
 from revstore_member.state.mvcc.tables import (
@@ -40,6 +39,8 @@ from revstore_member.state.mvcc.tables import (
     put_key,
     version_key,
 )
+from revstore_member.state.mvcc.writes.deletions import omitted_rows, parkable_keys
+from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from revstore_member.state.mvcc.writes.overlay import Overlay
 
 FREE_INLINE_MAX = 30_000
@@ -52,9 +53,6 @@ WAY_OUT = (
 
 _SORT_CHUNK_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
-_PREWRITE_ROWS = 256
-_PREWRITE_BYTES = 1 << 20
-"""Size limits for each REPLACED write that precedes the main batch."""
 
 _get_key = itemgetter(0)
 
@@ -64,6 +62,7 @@ class FlushJob:
 
     __slots__ = (
         "_backend",
+        "_room",
         "durability",
         "error",
         "overlay",
@@ -78,8 +77,10 @@ class FlushJob:
         overlay: Overlay,
         state: StoreState,
         durability: Durability,
+        room: DiskRoom,
     ) -> None:
         self._backend = backend
+        self._room = room
         self.overlay = overlay
         self.state = state
         self.durability = durability
@@ -93,10 +94,12 @@ class FlushJob:
     def run(self) -> None:
         """Write the batch, storing any exception in ``error``."""
         try:
-            self._prewrite_replaced()
+            parked = self._choose_parked()
+            self._prewrite_replaced(parked)
             batch = self._batch()
+            _drop_copies(batch.keyspace(REPLACED), parked)
             started = perf_counter()
-            self._backend.write(batch, self.durability, self._previous(batch))
+            self._backend.write(batch, self.durability, self._previous(batch), parked)
             self.write_s = perf_counter() - started
             self._read_key_sums()
             if len(self.overlay.events) > FREE_INLINE_MAX:
@@ -157,53 +160,36 @@ class FlushJob:
         }
         _add_sorted(batch.keyspace(VERSIONS), versions)
 
-    # ----- large range deletions
+    # ----- deletions
 
-    def _prewrite_replaced(self) -> None:
+    def _choose_parked(self) -> dict[bytes, int]:
+        """Return the keys whose deleted rows stay in place, for lack of room."""
+        overlay = self.overlay
+        copied_bytes = overlay.moved + overlay.omitted
+        if not copied_bytes or self._room.fits(overlay.size + copied_bytes):
+            return {}
+        return parkable_keys(overlay)
+
+    def _prewrite_replaced(self, parked: Mapping[bytes, int]) -> None:
         """Write the rows replaced by large deletions, whose events omit them.
 
         They could add up to the whole store, too much for one batch (invariant 3).
         """
-        events = self.overlay.events
-        deletions = [events[position] for position in paced(self.overlay.without_prev)]
-        if not deletions:
+        if not self.overlay.without_prev:
             return
         level = min(Durability.ORDERED, self.durability)
-        for pairs in self._replaced_rows(deletions):
-            batch = WriteBatch()
-            batch.keyspace(REPLACED).puts = pairs
-            self._backend.write(batch, level)
+        with self._backend.snapshot() as view:
+            for pairs in omitted_rows(self.overlay, view, parked):
+                batch = WriteBatch()
+                batch.keyspace(REPLACED).puts = pairs
+                self._backend.write(batch, level)
 
-    def _replaced_rows(self, deletions: list[Event]) -> Iterator[list[Pair]]:
-        """Yield the rows replaced by these deletions, in bounded chunks."""
-        # Rows put since the last flush are in the overlay, all others in the backend.
-        without_prev = set(paced(self.overlay.without_prev))
-        newest: dict[bytes, bytes] = {}
-        unflushed: list[bytes | None] = []
-        for position, event in enumerate(paced(self.overlay.events)):
-            if position in without_prev:
-                unflushed.append(newest.get(event.key))
-            elif not event.deleted:
-                newest[event.key] = event.kv
-        pairs: list[Pair] = []
-        size = 0
-        with self._backend.snapshot() as snapshot:
-            for start in range(0, len(deletions), _PREWRITE_ROWS):
-                pause_if_due()
-                part = deletions[start : start + _PREWRITE_ROWS]
-                stored_rows = snapshot.get_many(CURRENT, [event.key for event in part])
-                for offset, event in enumerate(part):
-                    row = unflushed[start + offset] or stored_rows[offset]
-                    if row is None:
-                        lost = row_finding(CURRENT, event.key, "the row is missing")
-                        raise damaged(snapshot, lost)
-                    pairs.append((put_key(event.revision, event.key), row))
-                    size += len(row)
-                    if size >= _PREWRITE_BYTES:
-                        yield pairs
-                        pairs, size = [], 0
-        if pairs:
-            yield pairs
+
+def _drop_copies(replaced: KeyspaceBatch, parked: Mapping[bytes, int]) -> None:
+    """Remove the rows that stay in CURRENT from the puts to REPLACED."""
+    if parked and replaced.puts:
+        row_keys = {put_key(parked[key], key) for key in paced(list(parked))}
+        replaced.puts = [row for row in paced(replaced.puts) if row[0] not in row_keys]
 
 
 def _history(

@@ -61,7 +61,7 @@ class Layers:
     """A merged view of the overlays and the backend."""
 
     def __init__(self, snapshot: Snapshot, base: int, pace: Pace | None = None) -> None:
-        self.snapshot = snapshot
+        self.use_view(snapshot)
         self.base = base
         self.pace = pace or Pace()
         self.page_ends = PageEnds()
@@ -72,12 +72,18 @@ class Layers:
         self.tombstones: list[RangeTombstone] = []
         """Range tombstones, oldest first."""
 
+    def use_view(self, snapshot: Snapshot) -> None:
+        """Replace the read view."""
+        self.snapshot = snapshot
+        self.parked = snapshot.parked if isinstance(snapshot, CheckedView) else None
+        """See ``CheckedView.parked``."""
+
     def end_flush(self, snapshot: Snapshot, base: int) -> None:
         """Replace the flushing overlay with a read view that contains it."""
         if self.flushing is not None and self._counts.snapshot is self.snapshot:
             self._counts.maybe_move_to(snapshot, self.flushing)
         # Order matters: other threads must find each change in at least one layer.
-        self.snapshot = snapshot
+        self.use_view(snapshot)
         self.base = base
         self.flushing = None
 
@@ -194,7 +200,10 @@ class Layers:
         ``limit`` rows and reads about ``PAGE_BYTES`` (invariant 5).
         """
         pace = pace or self.pace
-        rows, resume = self._read_chunks(lo, hi, revision, limit, keys_only, pace)
+        end = hi if self.parked is None else self.checked_view().cut(lo, hi)
+        rows, resume = self._read_chunks(lo, end, revision, limit, keys_only, pace)
+        if resume is None and end != hi:
+            resume = end
         if self.tombstones:
             for tombstone in self._tombstones_over(lo, resume or hi, revision):
                 rows = list(filterfalse(tombstone.hides, rows))

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from revstore.common.steps import Steps, clear
 from revstore.types import Event
 from revstore_member.state.mvcc.checks.key_sums import KeySums
+from revstore_member.state.mvcc.rows.parked import ParkedView
 from revstore_member.state.mvcc.rows.records import RANGES
 
 _SEARCH_COST = 16
@@ -29,6 +30,8 @@ _MOVES_PER_COST = 512
 """Inserting it takes as long as sorting one more for each this many keys in the list."""
 _EVENT_BYTES = 200
 """Estimated memory per change, excluding its rows."""
+_DELETION_BYTES = 60
+"""Estimated size of a deletion's rows in the backend, excluding their keys."""
 _get_revision = attrgetter("revision")
 
 
@@ -43,6 +46,7 @@ class Overlay:
         "_sorted",
         "_sorted_counted",
         "_sorted_system",
+        "_unparked_end",
         "compacted",
         "dirty",
         "events",
@@ -53,6 +57,7 @@ class Overlay:
         "key_sums",
         "leases",
         "moved",
+        "omitted",
         "preds",
         "records",
         "size",
@@ -79,6 +84,8 @@ class Overlay:
         """Positions of the deletion events that omit the replaced row."""
         self.without_prev_size = 0
         """Their part of ``size``."""
+        self.omitted = 0
+        """Size of the rows that they omit."""
         self.expanded = 0
         """Number of events that range tombstones have added."""
         self.compacted: dict[str, list[bytes]] = {}
@@ -103,11 +110,27 @@ class Overlay:
         """The keys that the events before ``_counted_end`` created or deleted."""
         self._counted_end = 0
         self._sorted_counted: list[bytes] = []
+        self._unparked_end = 0
+        """The number of ``records`` that ``count_unparked`` has seen."""
 
     def write_bytes(self) -> int:
         """Estimate the memory of all changes but those of large deletions."""
         events = len(self.events) - len(self.without_prev)
         return self.size - self.without_prev_size + self.moved + events * _EVENT_BYTES
+
+    def deletion_overhead_bytes(self) -> int:
+        """Estimate what large deletions add to the backend beyond their ``size``."""
+        return self.without_prev_size + len(self.without_prev) * _DELETION_BYTES
+
+    def count_unparked(self, view: ParkedView) -> None:
+        """Add to ``moved`` the parked rows that new puts displace. Raises: StorageError."""
+        # Keys are never removed from ``records``, so the new ones come last.
+        for key in islice(
+            reversed(self.records), len(self.records) - self._unparked_end
+        ):
+            if key in self.fresh and (mark := view.mark(key)) is not None:
+                self.moved += mark.row_bytes
+        self._unparked_end = len(self.records)
 
     def free(self) -> Steps[None]:
         """Release the memory after ``Flushes.end``."""

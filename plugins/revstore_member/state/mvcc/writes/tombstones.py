@@ -87,6 +87,7 @@ class RangeTombstone:
             self._preds.append(pred)
             overlay.size += len(tombstone)
             overlay.without_prev_size += len(tombstone)
+            overlay.omitted += len(row)
             # A different row means the key was rewritten after the deletion.
             if overlay.records.get(key, row) == row:
                 remove_row(overlay, key, lease)

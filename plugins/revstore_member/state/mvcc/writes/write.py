@@ -25,7 +25,7 @@ from revstore.proto.tags import KV_CREATE, KV_MOD, KV_VERSION
 from revstore.proto.varint import varint
 from revstore.types import Event
 from revstore_member.state.mvcc.head import Head
-from revstore_member.state.mvcc.history.history import BLOCK_ROWS
+from revstore_member.state.mvcc.history.history import BLOCK_ROWS, PAGE_BYTES
 from revstore_member.state.mvcc.reads.query import Bounds, bounds
 from revstore_member.state.mvcc.reads.ranges import RowCallback
 from revstore_member.state.mvcc.reads.view import MidTxnView, View, check_revision
@@ -60,8 +60,8 @@ INDEX_MASK = INDEX_EVERY - 1
 _NO_REVISION = varint(0)
 _FIRST_VERSION = KV_VERSION + varint(1)
 
-_PREV_BYTES_MAX = 1 << 20
-"""Maximum size of replaced rows that a range deletion keeps in its events."""
+PREV_BYTES_MAX = 1 << 20
+"""Maximum size of replaced rows that a transaction's deletions keep in events."""
 _TOMBSTONES_MAX = 16
 """Maximum number of range tombstones per flush, because each of them delays it."""
 _FROZEN_EVENTS_MAX = 20_000
@@ -76,6 +76,7 @@ class WriteTxn:
         "_frozen_events",
         "_has_deletes",
         "_head",
+        "_kept_bytes",
         "_last_pause",
         "_layers",
         "_lease_keys",
@@ -104,6 +105,8 @@ class WriteTxn:
         self.main = varint(revision)
         """The same revision, encoded."""
         self._has_deletes = False
+        self._kept_bytes = 0
+        """Size of the deleted rows in the transaction's events."""
         self._lease_keys: dict[bytes, bytes | None] = {}
         """Pending LEASE_KEY changes, which stay private until ``commit``."""
         self._last_pause = self._start
@@ -283,7 +286,7 @@ class WriteTxn:
         """
         row = self._layers.get(key)
         if row is not None:
-            self._delete_rows([row], True)
+            self._delete_rows([row])
         return row
 
     def delete(self, key: bytes, end: bytes, emit: RowCallback | None) -> Steps[int]:
@@ -297,12 +300,11 @@ class WriteTxn:
         if span is None:
             return 0
         resume: bytes | None = span[0]
-        count = size = 0
+        count = 0
         while resume is not None:
             # All keys deleted so far sort before ``resume``.
             rows, resume = self._layers.page(resume, span[1], None)
-            size += sum(map(len, rows))
-            self._delete_rows(rows, size <= _PREV_BYTES_MAX)
+            self._delete_rows(rows)
             if emit is not None:
                 emit(rows)
             count += len(rows)
@@ -356,13 +358,16 @@ class WriteTxn:
                 yield []
             keys.sort()
             rows: list[bytes] = []
+            size = 0
             pace.begin_step()
             for count, key in enumerate(keys, 1):
                 if row := layers.get(key, before):
                     rows.append(row)
-                if not count % BLOCK_ROWS or not pace.has_time():
+                    size += len(row)
+                if not count % BLOCK_ROWS or size >= PAGE_BYTES or not pace.has_time():
                     yield rows
                     rows = []
+                    size = 0
                     pace.begin_step()
             yield rows
 
@@ -389,7 +394,7 @@ class WriteTxn:
         self._layers.active.tombstones_added += 1
         self.changed = True
 
-    def _delete_rows(self, rows: list[bytes], keep_prev: bool) -> None:
+    def _delete_rows(self, rows: list[bytes]) -> None:
         if not rows:
             return
         overlay = self._layers.active
@@ -407,10 +412,12 @@ class WriteTxn:
             if lease:
                 self._move_lease(key, lease, 0)
             records[key] = None
-            if keep_prev or superseded:
+            if self._kept_bytes + len(row) <= PREV_BYTES_MAX or superseded:
+                self._kept_bytes += len(row)
                 overlay.moved += len(row)
             else:
                 prev = None
+                overlay.omitted += len(row)
                 overlay.without_prev.append(len(events))
                 overlay.without_prev_size += len(tombstone)
             sub = len(events) - self._sub_base

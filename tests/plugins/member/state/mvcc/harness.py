@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from random import Random
 from typing import Any
 
@@ -17,6 +18,7 @@ from revstore_member.state.apply import kv, txn
 from revstore_member.state.apply.deferred_responses import Applied
 from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.bulk.export_import import StoreView
+from revstore_member.state.mvcc.checks.checksums import CHECKSUM_BYTES
 from revstore_member.state.mvcc.checks.scrub import check_view
 from revstore_member.state.mvcc.options import StoreOptions
 from revstore_member.state.mvcc.reads.query import RangeResult, range_body
@@ -52,13 +54,19 @@ class Harness:
         self.make_backend, self.options = make_backend, options
         self.random = Random(seed)
         self.backend = make_backend()
-        self.store = Store(self.backend, options)
+        self.room_bytes = inf
+        self.store = self.open_store()
         self.model = Model()
         self.log: list[tuple[Any, Outcome]] = []
         self.job: FlushJob | None = None
         self.drained: list[tuple[int, int, bool, bytes]] = []
         self.readers: list[Steps[None]] = []
         """Range reads and hash jobs in progress; each one checks its own result."""
+
+    def open_store(self) -> Store:
+        store = Store(self.backend, self.options)
+        store.flushes.room.use(lambda: self.room_bytes)
+        return store
 
     def close(self) -> None:
         self.readers.clear()
@@ -136,7 +144,7 @@ class Harness:
         if reopen and self.backend.capabilities.persistent:
             self.backend.close()
             self.backend = self.make_backend()
-        self.store = Store(self.backend, self.options)
+        self.store = self.open_store()
         assert self.store.revision <= self.model.revision
         for index in range(self.store.applied_index, len(self.log)):
             request, expected = self.log[index]
@@ -268,6 +276,7 @@ class Harness:
         stored = contents(self.store.backend, tuple(tables.KEYSPACES))
         with self.backend.snapshot() as snapshot:
             assert not [f for part in check_view(snapshot) for f in part.findings]
+        self.check_parked(live, replaced)
         assert len(stored[tables.CHANGES]) == len(log)
         assert dict(stored[tables.REPLACED]) == replaced
         assert {key for key, _ in stored[tables.VERSIONS]} == versions
@@ -278,6 +287,19 @@ class Harness:
             for key, kv in live.items()
             if kv.lease
         }
+
+    def check_parked(
+        self, live: dict[bytes, Any], replaced: dict[bytes, bytes]
+    ) -> None:
+        """Check that the engine has no row, mark or stub left over."""
+        raw = contents(self.backend, (tables.CURRENT, tables.PARKED, tables.REPLACED))
+        parked = {key for key, _ in raw[tables.PARKED]}
+        stubs = [key for key, row in raw[tables.REPLACED] if len(row) <= CHECKSUM_BYTES]
+        assert sorted(map(tables.user_key, stubs)) == sorted(parked)
+        assert [key for key, _ in raw[tables.CURRENT]] == sorted([*live, *parked])
+        ledger = self.store.layers.checked_view().ledger
+        assert ledger.parked_rows == len(parked)
+        assert ledger.value_bytes[tables.REPLACED] == sum(map(len, replaced.values()))
 
     def check_gets(self) -> None:
         oldest, newest = self.model.oldest_revision, self.model.revision

@@ -19,7 +19,7 @@ LIMITS = {"flush_events": 20, "overlay_events_max": 20, "overlay_bytes_max": 20_
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
     monkeypatch.setattr(write, "PAGE_ROWS", 8)
-    monkeypatch.setattr(write, "_PREV_BYTES_MAX", -1)
+    monkeypatch.setattr(write, "PREV_BYTES_MAX", -1)
 
 
 def filled_store(prefixes, key_bytes=8, **options):

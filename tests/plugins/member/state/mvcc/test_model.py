@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from math import inf
 from pathlib import Path
 from tempfile import gettempdir
 
@@ -14,9 +15,10 @@ from revstore_member.state.apply import txn
 from revstore_member.state.mvcc.bulk.export_import import StoreView
 from revstore_member.state.mvcc.bulk.log_loader import LogLoader
 from revstore_member.state.mvcc.reads import counts
+from revstore_member.state.mvcc.rows import parked
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import LEASE
-from revstore_member.state.mvcc.writes import flush, layers, write
+from revstore_member.state.mvcc.writes import deletions, layers, write
 from tests.plugins.member.state.mvcc.harness import Harness, MakeBackend
 from tests.support.requests.random_kv import Generator
 from tests.support.store import memory_backend
@@ -61,16 +63,20 @@ def test_random_history_matches_model(
     if seed % 2:
         # Index every other version, and keep no deleted rows in events.
         monkeypatch.setattr(write, "INDEX_MASK", 1)
-        monkeypatch.setattr(write, "_PREV_BYTES_MAX", -1)
-        monkeypatch.setattr(flush, "_PREWRITE_BYTES", 20)
+        monkeypatch.setattr(write, "PREV_BYTES_MAX", -1)
+        monkeypatch.setattr(deletions, "CHUNK_BYTES", 20)
         # Use tiny steps, so that every range needs several.
         monkeypatch.setattr(layers, "COUNT_KEYS", 2)
         monkeypatch.setattr(counts, "BLOCK_KEYS", 1)
         monkeypatch.setattr(layers, "PAGE_ROWS", 3)
         monkeypatch.setattr(write, "PAGE_ROWS", 2)
         monkeypatch.setattr(txn, "YIELD_AFTER_ROWS", 2)
+        monkeypatch.setattr(parked, "STEP_ROWS", 1)
+        monkeypatch.setattr(parked, "STEP_BYTES", 20)
     with closing(Harness(make_backend, seed)) as harness:
-        for _ in range(5):
+        for turn in range(5):
+            # The disk has room always, never, or every other turn.
+            harness.room_bytes = (inf, 0, inf if turn % 2 else 0)[seed % 3]
             for _ in range(50):
                 random_step(harness)
             harness.check_all()
@@ -102,6 +108,7 @@ def migrate(harness: Harness, make_backend: MakeBackend) -> None:
 def test_copy_behaves_like_original(make_backend: MakeBackend, seed: int) -> None:
     """A copy matches the model before and after more writes, even mid-compaction."""
     with closing(Harness(memory_backend, seed)) as harness:
+        harness.room_bytes = 0 if seed % 2 else inf
         for step in range(240):
             if step == 120:
                 migrate(harness, make_backend)
