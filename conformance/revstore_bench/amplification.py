@@ -28,7 +28,7 @@ def doubt_about_writes(round_s: float, stored_bytes: int) -> str:
     return ""
 
 
-def doubt_about_space(workload: Workload, is_embedded: bool) -> str:
+def doubt_about_space(workload: Workload) -> str:
     """Return why space amplification would mislead, or ""."""
     if workload.size_bytes < BYTES_MIN:
         return (
@@ -37,6 +37,4 @@ def doubt_about_space(workload: Workload, is_embedded: bool) -> str:
         )
     if changes_size(workload):
         return "the amount of data changes during the run"
-    if workload.writes and not is_embedded:
-        return "a server's history grows during the run"
     return ""

@@ -10,7 +10,7 @@ from revstore.interfaces.channel import ChannelOptions
 from revstore.plugin.manager import PluginManager
 from revstore_bench.connection import TIMEOUT_S
 from revstore_bench.parts import Part
-from revstore_bench.remote import KEEP_ALIVE, Request
+from revstore_bench.remote import IN_FLIGHT_MAX, KEEP_ALIVE, Request
 from revstore_bench.timeline import Progress
 
 
@@ -59,9 +59,11 @@ class ChannelClients:
 
     def pace(self, requests: Sequence[Request], rate: float) -> list[float]:
         """Send the requests at a fixed rate; return their latencies in microseconds."""
+        in_flight = asyncio.Semaphore(max(self._clients, IN_FLIGHT_MAX))
 
         async def timed(request: Request, due: float) -> float:
-            await self._call(request)
+            async with in_flight:
+                await self._call(request)
             return (time.perf_counter() - due) * 1e6
 
         async def call_all() -> list[float]:

@@ -25,7 +25,7 @@ from revstore_bench.measure import (
     shrink,
     stored_bytes,
 )
-from revstore_bench.operations import Generator
+from revstore_bench.operations import Generator, Operation
 from revstore_bench.processes import Child, MeasurementError
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.rounds import MINOR_SHARE, Round, first_calls, next_calls
@@ -41,6 +41,7 @@ MANY_CLIENTS = 100
 """This many clients need long samples, and their writes leave a large flush behind."""
 
 Measurement = Callable[[Task], tuple[Sample, Timeline]]
+Step = Callable[[Subject, Result], None]
 
 
 class Benchmark(ABC):
@@ -54,6 +55,8 @@ class Benchmark(ABC):
     """Once samples reach the maximum length, spare time goes to extra rounds."""
     weight = 1.0
     """Share of a run's time, relative to the other benchmarks."""
+    closing_share = 0.0
+    """Share of its own time for the ``closing_steps``."""
     flags: Sequence[str] = ()
     tls = False
     round_number = 0
@@ -95,6 +98,13 @@ class Benchmark(ABC):
     @abstractmethod
     def sample(self, subject: Subject) -> Sample:
         """Return a subject's metrics for this round."""
+
+    def closing_steps(self, seconds: float, end: float) -> Iterator[Step]:
+        """Yield the work after the rounds; each step runs on all remaining subjects.
+
+        It should take ``seconds`` in all, and must be done by the monotonic time ``end``.
+        """
+        yield from ()
 
     def tear_down(self, subject: Subject) -> Sample:
         """Stop a subject and return its final metrics. Called even if setup failed."""
@@ -175,6 +185,8 @@ def run_comparison(
             subject, bench.comparison.level
         )
     run.results += results.values()
+    end = time.monotonic() + budget.limit_s
+    budget, closing_s = budget.split(bench.closing_share)
     schedule = bench.schedule(budget, bench.sample_min_s, bench.sample_max_s)
     # Ctrl-C during one subject's stop must not leave the others running.
     with ExitStack() as stack:
@@ -192,6 +204,11 @@ def run_comparison(
                 bench.finish_set_up(subject)
         schedule.start_rounds()
         _run_rounds(bench, subjects, results, schedule, steal, limit)
+        limit.show(f"{bench.comparison.name}: after the rounds")
+        for step in bench.closing_steps(closing_s, end):
+            for subject in _active(subjects, results):
+                with _record_failure(results[subject.name]):
+                    step(subject, results[subject.name])
 
 
 def _active(subjects: Sequence[Subject], results: dict[str, Result]) -> list[Subject]:
@@ -332,6 +349,10 @@ class WorkloadBenchmark(Benchmark):
                 self.child(task).submit(self.measurement(task), task)
             processes.take_turns([self.child(task) for task in tasks])
 
+    def take_operations(self, count: int) -> list[Operation]:
+        """Return the next operations, which every subject must then run."""
+        return self._generator.take(count)
+
     def _deal_operations(self, tasks: Sequence[Task]) -> None:
         """Give the same operations to all subjects."""
         if rates := self._rates:
@@ -344,7 +365,7 @@ class WorkloadBenchmark(Benchmark):
             )
         self._rates = []
         count = self._calls.count
-        operations = self._generator.take(count + self._calls.paced)
+        operations = self.take_operations(count + self._calls.paced)
         if self.round_number >= 0:
             self.stored_bytes += sum(map(stored_bytes, operations))
         for task in tasks:

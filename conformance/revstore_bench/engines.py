@@ -41,6 +41,18 @@ class Engine(ABC):
     def call(self, operation: Operation) -> Call:
         """Bind an operation's arguments in advance, outside the timed section."""
 
+    @abstractmethod
+    def read(self, key: bytes) -> bytes | None:
+        """Return a key's value, or None if it does not exist."""
+
+    @abstractmethod
+    def rows(self, start: bytes, end: bytes, limit: int) -> list[Pair]:
+        """Return the first pairs of a range."""
+
+    @abstractmethod
+    def count(self, start: bytes, end: bytes) -> int:
+        """Return the number of keys in a range."""
+
 
 class Revstore(Engine):
     """A store opened with ``revstore.open``."""
@@ -81,6 +93,17 @@ class Revstore(Engine):
             case _:
                 return lambda: store.compact(store.revision)
 
+    def read(self, key: bytes) -> bytes | None:
+        found = self.store.get(key)
+        return None if found is None else found.value
+
+    def rows(self, start: bytes, end: bytes, limit: int) -> list[Pair]:
+        found = self.store.range(start=start, end=end, limit=limit)
+        return [(row.key, row.value) for row in found]
+
+    def count(self, start: bytes, end: bytes) -> int:
+        return self.store.count(start=start, end=end)
+
     def _write(self, operation: Operation) -> Call:
         reads = operation.targets
         if not reads and len(operation.pairs) == 1:
@@ -108,7 +131,7 @@ class Revstore(Engine):
 class RawEngine(Engine):
     """An engine without revstore; see ``unsupported`` for what it cannot do."""
 
-    get: Callable[[bytes], object]
+    get: Callable[[bytes], bytes | None]
     range: Callable[[bytes, int], int]
     keys_from: Callable[[bytes], Iterator[bytes]]
     put: Callable[[Sequence[Pair]], None]
@@ -135,6 +158,13 @@ class RawEngine(Engine):
                 return lambda: None  # There is no history.
             case _:
                 raise ValueError(f"a raw engine does not support {operation.kind!r}")
+
+    def read(self, key: bytes) -> bytes | None:
+        return self.get(key)
+
+    def rows(self, start: bytes, end: bytes, limit: int) -> list[Pair]:
+        keys = islice(takewhile(end.__gt__, self.keys_from(start)), limit)
+        return [(key, self.get(key) or b"") for key in keys]
 
     def count(self, start: bytes, end: bytes) -> int:
         keys = self.keys_from(start)
@@ -176,7 +206,7 @@ class RawLmdb(RawEngine):
         self._reader.abort()
         self._reader = self._env.begin()
 
-    def get(self, key: bytes) -> object:
+    def get(self, key: bytes) -> Any:
         return self._reader.get(key)
 
     def range(self, key: bytes, rows: int) -> int:
@@ -255,9 +285,10 @@ class RawSqlite(RawEngine):
         self._db.executemany(statement, rows)
         self._db.execute("commit")
 
-    def get(self, key: bytes) -> object:
+    def get(self, key: bytes) -> Any:
         cursor = self._db.execute("select value from pairs where key = ?", (key,))
-        return cursor.fetchone()
+        row = cursor.fetchone()
+        return row and row[0]
 
     def range(self, key: bytes, rows: int) -> int:
         query = "select * from pairs where key >= ? order by key limit ?"
@@ -307,9 +338,13 @@ def unsupported(subject: Subject, workload: Workload) -> str:
     if workload.watchers:
         return "a raw engine has no watchers"
     is_reading = workload.held_range or workload.uses(*READS, "update", "txn", "take")
-    if is_reading and RAW_ENGINES[subject.backend] is RawFile:
+    if is_reading and not can_read(subject):
         return "a raw file cannot be read"
     return ""
+
+
+def can_read(subject: Subject) -> bool:
+    return RAW_ENGINES.get(subject.backend) is not RawFile
 
 
 def open_engine(subject: Subject, path: Path, **settings: Any) -> Engine:

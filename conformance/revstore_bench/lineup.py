@@ -27,6 +27,8 @@ from revstore_bench.volumes import Volumes
 from revstore_bench.workload import Workload
 
 SIZE_MIN = 1_000_000
+CURVES_MAX = {EMBEDDED: 3, SERVER: 3, CLUSTER: 1}
+"""Load curves take time from the verdicts, and each step of a cluster awaits a flush."""
 
 
 def line_up(
@@ -36,14 +38,17 @@ def line_up(
     sizes: Sequence[int] = (),
     disks: Sequence[Disk] = (LOCAL,),
     volumes: Volumes | None = None,
+    with_curves: bool = False,
 ) -> list[Entry]:
     """Return the comparisons that can run; see ``obstacle``.
 
     Without ``sizes``, each workload has its own number of keys. Without a ``level``, a
     workload with watchers runs on servers, and the others run embedded.
+    ``with_curves`` adds load curves to the first comparisons that can have them.
     """
     entries: list[Entry] = []
     shared: dict[object, Stores] = {}
+    curves = 0
     for size, given, disk in product(sizes or [0], workloads, disks):
         if obstacle(given, level, size):
             continue
@@ -56,7 +61,10 @@ def line_up(
         if _can_restart(able, runs_as) and not spoils_store(workload):
             shared[key] = stores
         kind = SmallCacheBenchmark if workload.small_cache else AgedBenchmark
-        bench = kind(workload, runs_as, disk, volumes, stores)
+        wants_curve = with_curves and curves < CURVES_MAX[runs_as]
+        has_curve = wants_curve and _can_have_curve(workload, disk)
+        curves += has_curve
+        bench = kind(workload, runs_as, disk, volumes, stores, has_curve)
         if size:
             remark = "" if runs_as == _usual_level(workload) else f" ({runs_as})"
             bench.comparison = _with_size(bench.comparison, size, remark)
@@ -100,6 +108,12 @@ def _with_size(comparison: Comparison, size: int, remark: str) -> Comparison:
 
 def _usual_level(workload: Workload) -> str:
     return SERVER if workload.watchers and not workload.is_embedded_only else EMBEDDED
+
+
+def _can_have_curve(workload: Workload, disk: Disk) -> bool:
+    """Return False if a few seconds at one rate would not show the store's limit."""
+    is_plain = not (workload.is_embedded_only or disk.is_limited)
+    return is_plain and workload.decided_by == "rate"
 
 
 def _can_restart(subjects: Sequence[Subject], level: str) -> bool:

@@ -12,7 +12,7 @@ import operator
 import os
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -20,13 +20,17 @@ from pathlib import Path
 from queue import SimpleQueue
 from tempfile import TemporaryDirectory
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 import psutil
 
 from revstore.errors import CompactedError
+from revstore.proto import rpc_pb2
 from revstore_bench import cgroups, chores, remote, timeline
 from revstore_bench.channel_clients import ChannelClients
+from revstore_bench.connection import Connection, LoadError
+from revstore_bench.contents import Contents
 from revstore_bench.devices import Traffic
 from revstore_bench.disk_meter import DiskMeter
 from revstore_bench.disks import LOCAL, Disk
@@ -41,7 +45,7 @@ from revstore_bench.processes import (
     resumed,
     wait_until_idle,
 )
-from revstore_bench.subjects import DURABLE, Subject
+from revstore_bench.subjects import DURABLE, ETCD, Subject
 from revstore_bench.timeline import Progress, Timeline, percentiles
 from revstore_bench.volumes import Volume
 from revstore_bench.workload import WRITES, Workload
@@ -58,6 +62,7 @@ STEADY_SETTINGS = {"scrub_interval_s": 0}
 """Hashes and scrubs read the whole store, at intervals that are longer than a run."""
 FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
 """How long it takes a server to flush the last writes of a sample."""
+ALREADY_COMPACTED = "required revision has been compacted"
 
 Sample = dict[str, float]
 
@@ -100,6 +105,18 @@ class Task(msgspec.Struct):
         load = self.workload
         return self.is_steady and not (self.port or load.cold or load.crash)
 
+    @property
+    def suspended_pids(self) -> tuple[int, ...]:
+        return self.pids if self.suspends_server else ()
+
+    @property
+    def compacts(self) -> bool:
+        """True if each round compacts the history of the one before."""
+        # An open scan needs the history that a compaction would remove.
+        load = self.workload
+        has_history = load.writes and self.subject.backend not in RAW_ENGINES
+        return self.is_steady and has_history and not load.held_range
+
 
 class EmbeddedDriver:
     """Drives an embedded store from a single caller."""
@@ -113,6 +130,7 @@ class EmbeddedDriver:
         start = time.perf_counter()
         settings = STEADY_SETTINGS if task.is_steady else {}
         self.engine = open_engine(task.subject, task.directory, **settings)
+        self.reader = self.engine
         self.waiting_s = 0.0
         """CPU time that ``pace`` has spent between calls."""
         self.open_ms = (time.perf_counter() - start) * 1e3
@@ -163,11 +181,11 @@ class EmbeddedDriver:
     def revision(self) -> int | None:
         return None if self.store is None else self.store.revision
 
-    def compact(self) -> None:
-        """Remove all history from the backend. Raw engines keep none."""
+    def compact(self, revision: int | None) -> None:
+        """Remove the history before a revision. Raw engines keep none."""
         if self.store is not None:
             with suppress(CompactedError):  # Nothing was written since the last time.
-                self.store.compact(physical=True)
+                self.store.compact(revision or self.store.revision, physical=True)
 
     def sync(self) -> None:
         """Flush to the backend. Raw engines write through."""
@@ -196,7 +214,9 @@ class ServerDriver(remote.Clients):
     def __init__(self, task: Task) -> None:
         clients = task.workload.clients
         super().__init__(task.port, clients, task.ca_file, token=task.token)
+        self._task = task
         self._revision = self.revision()
+        self.reader = remote.ServerReader(self.callers[0])
         if watchers := task.workload.watchers:
             remote.watch_all(task.port, watchers, task.ca_file, task.token)
 
@@ -206,8 +226,17 @@ class ServerDriver(remote.Clients):
     def revision(self) -> int:
         return remote.get_revision(self.callers[0])
 
-    def compact(self) -> None:
-        chores.compact(self.callers[0])
+    def compact(self, revision: int) -> None:
+        """Remove the history before a revision; the callers may run meanwhile."""
+        task = self._task
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+        with Connection(task.port, task.ca_file, task.token, chores.TIMEOUT_S) as own:
+            try:
+                own.request(remote.COMPACT, request)
+            except LoadError as error:
+                # Nothing was written since the last time, or the workload came first.
+                if ALREADY_COMPACTED not in unquote(str(error)):
+                    raise
 
     def sync(self) -> None:
         """Do nothing: a server flushes on its own schedule."""
@@ -250,8 +279,8 @@ def close_driver(task: Task) -> None:
     _open_drivers.pop(task.directory).close()
 
 
-def fill(task: Task) -> None:
-    """Load the workload's initial data."""
+def fill(task: Task, contents: Contents | None = None) -> None:
+    """Load the workload's initial data, and add it to ``contents``."""
     leases = task.workload.leases
     clients = task.workload.clients
     connect_only = Workload(mix={"get": 1}, clients=clients)
@@ -265,21 +294,38 @@ def fill(task: Task) -> None:
     puts = map(generator.write, generator.fill())
     while transactions := list(islice(puts, FILL_TRANSACTIONS)):
         driver.run(driver.prepare(transactions))
+        if contents is not None:
+            contents.apply(transactions)
     close_driver(task)
 
 
 def measure(task: Task) -> tuple[Sample, Timeline]:
     if task.workload.cold:
         drop_page_cache(task.directory)
-    suspended = task.pids if task.suspends_server else ()
-    with resumed(suspended):
+    driver, calls, paced = _prepare(task)
+    with resumed(task.suspended_pids):
+        return _take_sample(task, driver, calls, paced)
+
+
+def offer(task: Task) -> list[float]:
+    """Run only the phase at a fixed rate; return the latencies in microseconds."""
+    driver, _, paced = _prepare(task)
+    with resumed(task.suspended_pids):
+        latencies: list[float] = driver.pace(paced, task.rate)
+        _wait_for_flush(task)
+        driver.sync()
+    return latencies
+
+
+def _prepare(task: Task) -> tuple[Any, Sequence[Any], Sequence[Any]]:
+    """Return the driver, and its calls for both phases."""
+    with resumed(task.suspended_pids):
         driver = open_driver(task)
     calls = driver.prepare(task.operations)
     paced = driver.prepare(task.paced)
     gc.collect()
     gc.freeze()
-    with resumed(suspended):
-        return _take_sample(task, driver, calls, paced)
+    return driver, calls, paced
 
 
 def _take_sample(
@@ -293,7 +339,7 @@ def _take_sample(
     driver.waiting_s = 0.0
 
     keys = sum(operation.keys for operation in task.operations) * task.repeat
-    elapsed, progress = _time_calls(task, driver, calls)
+    elapsed, progress = _time_calls(task, driver, calls, first_revision)
     sample: Sample = {"cpu_us": usage.cpu_s() * 1e6 / keys}
     if task.disk.is_limited:
         _wait_for_flush(task)
@@ -375,29 +421,41 @@ def _per_put(task: Task, meter: DiskMeter, usage: Usage) -> Sample:
 
 
 def _time_calls(
-    task: Task, driver: Any, calls: Sequence[Any]
+    task: Task, driver: Any, calls: Sequence[Any], revision: int | None
 ) -> tuple[float, Progress]:
-    """Run the calls flat out; return the seconds and the progress, without pauses."""
+    """Run the calls flat out; return the seconds and the progress, without pauses.
+
+    The history before ``revision`` is compacted meanwhile, and that is timed too.
+    """
     # The paced rate is half of the slowest subject's throughput.
     size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
     turns = [calls[first : first + size] for first in range(0, len(calls), size)]
-    load = task.workload
     progress = Progress()
     done = 0
     start = time.perf_counter()
     with ThreadPoolExecutor(1) as pool:
-        # An open scan needs the history that a compaction would remove.
-        compacts = task.is_steady and load.writes and not (task.port or load.held_range)
-        compaction = pool.submit(driver.compact) if compacts else None
+        compaction = pool.submit(driver.compact, revision) if task.compacts else None
         for turn in turns * task.repeat:
             start += end_turn() if task.in_turns else 0
             progress += [(now - start, done + count) for now, count in driver.run(turn)]
             done += len(turn)
         if compaction:
-            compaction.result()
-    if load.writes:
+            start += _finish_compaction(task, compaction)
+    if task.workload.writes:
         driver.sync()
     return time.perf_counter() - start, progress
+
+
+def _finish_compaction(task: Task, compaction: Future[None]) -> float:
+    """Wait for a compaction that outlasts the calls; return the seconds not to count."""
+    if task.subject.backend != ETCD:
+        compaction.result()
+        return 0.0
+    # etcd sleeps between its batches, and could have served calls meanwhile.
+    start = time.perf_counter()
+    usage = Usage(task.pids)
+    compaction.result()
+    return max(0.0, time.perf_counter() - start - usage.cpu_s() / len(task.pids))
 
 
 def shrink(task: Task) -> bool:

@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
-from revstore_bench.operations import LEASE_S, Operation
+from revstore_bench.operations import LEASE_S, Operation, Pair
 from revstore_bench.timeline import Progress
 
 PUT = "/etcdserverpb.KV/Put"
@@ -24,8 +24,15 @@ WATCH = "/etcdserverpb.Watch/Watch"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
+PROBE_KEY = b"first"
+"""Written to find out whether a member accepts writes."""
 CONNECTIONS_MAX = 50
 TRANSACTION_KEYS = 128
+IN_FLIGHT_MAX = 256
+"""Further calls at a fixed rate wait in the client, and that counts as their latency.
+
+An overloaded server would otherwise refuse them.
+"""
 
 Request = tuple[str, bytes]
 """The RPC path and the serialized request."""
@@ -95,6 +102,30 @@ def put_all(connection: Connection, puts: Iterator[rpc_pb2.RequestOp]) -> None:
 def get_revision(connection: Connection) -> int:
     data = connection.request(RANGE, rpc_pb2.RangeRequest(key=b"\0", count_only=True))
     return rpc_pb2.RangeResponse.FromString(data).header.revision
+
+
+class ServerReader:
+    """Reads pairs from a server, one call at a time."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def read(self, key: bytes) -> bytes | None:
+        found = self._range(rpc_pb2.RangeRequest(key=key)).kvs
+        return found[0].value if found else None
+
+    def rows(self, start: bytes, end: bytes, limit: int) -> list[Pair]:
+        request = rpc_pb2.RangeRequest(key=start, range_end=end, limit=limit)
+        return [(row.key, row.value) for row in self._range(request).kvs]
+
+    def count(self, start: bytes, end: bytes) -> int:
+        request = rpc_pb2.RangeRequest(key=start, range_end=end, count_only=True)
+        return self._range(request).count
+
+    def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        return rpc_pb2.RangeResponse.FromString(
+            self._connection.request(RANGE, request)
+        )
 
 
 class Caller(Connection):
@@ -181,14 +212,16 @@ class Clients:
         first = time.perf_counter()
         sent = 0
         calls: list[tuple[float, float]] = []
+        in_flight_max = max(self._clients, IN_FLIGHT_MAX)
         while len(calls) < len(requests):
             now = time.perf_counter()
-            while sent < len(requests) and (due := first + sent / rate) <= now:
+            allowed = min(len(requests), len(calls) + in_flight_max)
+            while sent < allowed and (due := first + sent / rate) <= now:
                 self.callers[sent % len(self.callers)].start(requests[sent], due)
                 sent += 1
             self._flush()
             wait = first + sent / rate - time.perf_counter()
-            for caller in self._ready(wait if sent < len(requests) else TIMEOUT_S):
+            for caller in self._ready(wait if sent < allowed else TIMEOUT_S):
                 finished = caller.wait_finished()
                 now = time.perf_counter()
                 calls += [(due, now) for due in finished]

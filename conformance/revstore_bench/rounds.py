@@ -85,7 +85,7 @@ def next_calls(
         paced = max(paced, P99_CALLS if workload.decided_by == "p99_us" else 1)
     if workload.cold:
         return Calls(COLD_CALLS, paced=min(paced, COLD_CALLS))
-    most = _calls_max(workload)
+    most = calls_max(workload)
     if workload.is_repeatable and workload.keys <= most:
         # Generating a get takes longer than running it. As many calls as there are
         # keys can be repeated without finding more of them in a cache.
@@ -94,6 +94,6 @@ def next_calls(
     return Calls(min(wanted, most), paced=min(paced, most))
 
 
-def _calls_max(workload: Workload) -> int:
+def calls_max(workload: Workload) -> int:
     bytes_per_call = max(1.0, workload.stored_bytes_per_call)
     return max(1, min(CALLS_MAX, int(BYTES_MAX / bytes_per_call)))

@@ -35,6 +35,12 @@ class Budget(msgspec.Struct, frozen=True):
     reserved_s: float = 0.0
     """The part of ``limit_s`` that later comparisons need."""
 
+    def split(self, share: float) -> tuple[Budget, float]:
+        """Set a share of the time aside; return the rest, and those seconds."""
+        aside_s = share * self.seconds
+        rest = Budget(self.seconds - aside_s, self.limit_s - aside_s, self.reserved_s)
+        return rest, aside_s
+
 
 class Schedule(ABC):
     """Created before the stores are loaded, and consulted before each round."""

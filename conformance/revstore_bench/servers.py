@@ -19,7 +19,7 @@ from revstore_bench import cgroups
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.parts import CONSENSUS, PEER_TRANSPORT, TRANSPORT, log_service
 from revstore_bench.processes import MeasurementError
-from revstore_bench.remote import PUT, put_all, put_op
+from revstore_bench.remote import PROBE_KEY, PUT, put_all, put_op
 from revstore_bench.subjects import ETCD, REVSTORE, Subject
 from revstore_bench.volumes import Volume
 from revstore_member.server.self_signed import self_signed_pair
@@ -138,7 +138,7 @@ class BenchServer:
 
     def accepts_put(self) -> bool:
         with suppress(LoadError, OSError):
-            return bool(self.request(PUT, rpc_pb2.PutRequest(key=b"first")))
+            return bool(self.request(PUT, rpc_pb2.PutRequest(key=PROBE_KEY)))
         return False
 
     def is_leader(self) -> bool:

@@ -17,6 +17,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from revstore_bench import measure
+from revstore_bench.contents import Contents
 from revstore_bench.measure import Task, Usage
 from revstore_bench.operations import SEED, Generator, overwrites
 from revstore_bench.processes import IDLE_TIMEOUT_S
@@ -40,6 +41,8 @@ class Stores:
         self.root: Path | None = None
         self.generator: Generator | None = None
         """Knows the stores' keys; None until a workload has left them in good order."""
+        self.contents = Contents()
+        """Each store runs the same operations, so all must hold the same."""
         self.volumes: dict[str, list[Volume]] = {}
         self.users = 0
         """The number of comparisons that have yet to release the stores."""
@@ -70,9 +73,10 @@ def spoils_store(workload: Workload) -> bool:
     return changes_size(workload) or workload.held_range or workload.shrinks
 
 
-def age(task: Task) -> None:
+def age(task: Task) -> Contents:
     """Fill a store, and overwrite random keys while compacting its history."""
-    measure.fill(task)
+    contents = Contents()
+    measure.fill(task, contents)
     load = overwrites(task.workload)
     driver = measure.open_driver(replace(task, workload=load))
     # With the rounds' seed, their first keys would be the ones written last.
@@ -83,14 +87,17 @@ def age(task: Task) -> None:
     while written < wanted:
         operations = generator.take(per_compaction)
         driver.run(driver.prepare(operations))
-        driver.compact()
+        driver.compact(driver.revision())
+        contents.apply(operations)
         written += sum(operation.keys for operation in operations)
     _put_to_rest(task)
+    return contents
 
 
 def refresh(task: Task) -> None:
     """Recover an aged store, and compact the history that the last workload left."""
-    measure.open_driver(replace(task, workload=overwrites(task.workload))).compact()
+    driver = measure.open_driver(replace(task, workload=overwrites(task.workload)))
+    driver.compact(driver.revision())
     _put_to_rest(task)
 
 

@@ -6,7 +6,7 @@ import json
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import product
+from itertools import product, starmap
 from typing import Any
 
 import msgspec
@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from revstore.common.durations import parse_duration
 from revstore.errors import UsageError
+from revstore.interfaces.backend import Durability
 from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
-from revstore_bench.parts import WAL, Part, parse_part, split_options
+from revstore_bench.parts import CONSENSUS, WAL, Part, parse_part, split_options
 from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
@@ -55,13 +56,24 @@ class Subject(msgspec.Struct, frozen=True):
 
     @property
     def durability(self) -> str:
-        """``DURABLE`` if every acknowledged write survives a power failure."""
+        """``DURABLE`` if every acknowledged write survives a power failure.
+
+        That is judged by what the plugins declare.
+        """
         if self.backend in (*RAW, ETCD):
             return DURABLE
-        wal = self.wal
-        options = PluginManager().convert_options("wal", wal.name, wal.typed_options)
-        is_unsynced = getattr(options, "unsafe_no_fsync", False)
-        return RELAXED if is_unsynced or not wal.capabilities().persistent else DURABLE
+        backend = PluginManager().find("backend", self.backend).capabilities
+        # The log drops its entries once a persistent backend has them.
+        loses_flushes = backend.persistent and backend.durability_max < Durability.SYNC
+        if loses_flushes or not self.wal.capabilities().persistent:
+            return RELAXED
+        plugins: list[tuple[Kind, str, Mapping[str, Any]]] = [
+            ("backend", self.backend, self.arguments()["backend_options"]),
+            ("wal", self.wal.name, self.wal.typed_options),
+        ]
+        if consensus := self.parts.get(CONSENSUS):
+            plugins.append(("consensus", consensus.name, consensus.typed_options))
+        return RELAXED if any(starmap(_skips_syncs, plugins)) else DURABLE
 
     @property
     def wal(self) -> Part:
@@ -140,6 +152,15 @@ class Subject(msgspec.Struct, frozen=True):
             for name, text in options.items():
                 lines.append(f"{name} = {_toml_value(section, name, text)}")
         return "\n".join(lines).lstrip() + "\n"
+
+
+def _skips_syncs(kind: Kind, name: str, options: Mapping[str, Any]) -> bool:
+    """Return True if the option is on that a plugin declares for --unsafe-no-fsync."""
+    plugins = PluginManager()
+    option = plugins.find(kind, name).followed_flags().get("unsafe-no-fsync")
+    return bool(
+        option and getattr(plugins.convert_options(kind, name, options), option)
+    )
 
 
 def _toml_value(section: str, name: str, text: str) -> str:

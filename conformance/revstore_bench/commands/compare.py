@@ -46,9 +46,14 @@ class Preset(msgspec.Struct, frozen=True):
     """Empty for the usual ones."""
     level: str | None = EMBEDDED
     """None runs the workloads with watchers on servers, and the others embedded."""
+    with_curves: bool = False
 
 
-COMPARE_PRESET = Preset(minutes=5.0)
+COMPARE_PRESET = Preset(minutes=5.0, with_curves=True)
+SERVERS_PRESET = Preset(
+    minutes=9.0, workloads=("ycsb-b", "write-heavy", "kubernetes"), with_curves=True
+)
+"""A server's rounds are slow, so only a few workloads can have verdicts and curves."""
 SWEEP_PRESET = Preset(60.0, 2.0, ("20MB", "200MB", "2GB"), SWEEP, level=None)
 
 
@@ -66,6 +71,9 @@ def comparison_options(preset: Preset) -> options.Decorator:
     """Return the arguments and options of both commands, with a preset's defaults."""
     names = list(builtin_workloads())
     usual_level = preset.level or "embedded, or server for workloads with watchers"
+    usual_minutes = f"{preset.minutes:g}"
+    if preset is COMPARE_PRESET:
+        usual_minutes += f", or {SERVERS_PRESET.minutes:g} for servers and clusters"
     decorators: list[options.Decorator] = [
         click.argument("names", nargs=-1, metavar="[BACKEND]..."),
         *(
@@ -98,8 +106,9 @@ def comparison_options(preset: Preset) -> options.Decorator:
         ),
         options.disk_list,
         options.minutes(
-            preset.minutes,
-            "Time limit. With --size, the approximate time for the rounds instead.",
+            None,
+            f"Time limit; by default {usual_minutes}. With --size, the approximate "
+            "time for the rounds instead.",
         ),
         options.patience(preset.patience),
         form_options,
@@ -124,7 +133,7 @@ def compare(**arguments: Any) -> None:
     (rocksdb:compression=none); raw-lmdb, raw-rocksdb, raw-sqlite and raw-file are
     engines without revstore; etcd needs --as server. Ctrl-C shows the results so far.
     Workloads that do not fit into --minutes are left out. Exits with 1 if a contender
-    fails.
+    fails or gives wrong answers.
 
     Other plugins take settings in the same way. Each runs with each BACKEND, or with
     lmdb if none is named.
@@ -153,7 +162,7 @@ def _compare(
     size_names: tuple[str, ...],
     level: str | None,
     disk_names: tuple[str, ...],
-    minutes: float,
+    minutes: float | None,
     patience: float,
     out: Path,
     directory: Path | None,
@@ -163,6 +172,9 @@ def _compare(
     if not names and not any(parts.values()):
         raise click.UsageError("name the backends to compare, such as: lmdb rocksdb")
     level = level or _level_for_parts(parts) or preset.level
+    if preset is COMPARE_PRESET and level != EMBEDDED:
+        preset = SERVERS_PRESET
+    minutes = minutes or preset.minutes
     subjects = parse_subjects(names or ["lmdb"], level or EMBEDDED, parts)
     sizes = parse_sizes(size_names)
     workloads = _select(workload_names, preset, level, max(sizes, default=0))
@@ -170,7 +182,9 @@ def _compare(
     if forms.guide:
         require_matplotlib()
     with open_volumes(disks, directory) as volumes:
-        entries = line_up(subjects, workloads, level, sizes, disks, volumes)
+        entries = line_up(
+            subjects, workloads, level, sizes, disks, volumes, preset.with_curves
+        )
         # The ageing of a large store can take longer than any limit.
         limit = inf if sizes else minutes
         run = run_all(entries, minutes, directory, print_comparison, patience, limit)

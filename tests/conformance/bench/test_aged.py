@@ -1,5 +1,6 @@
 """Every comparison for users runs on aged stores of the right kind."""
 
+import re
 from contextlib import closing
 
 import pytest
@@ -9,13 +10,14 @@ from revstore_bench import devices, measure
 from revstore_bench.aged import AgedBenchmark
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
+from revstore_bench.processes import resumed
 from revstore_bench.results import Result
 from revstore_bench.servers import BenchCluster
 from revstore_bench.stores import OVERWRITES, age
 from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import details
 from revstore_bench.workload import Workload
-from tests.support.bench import LMDB
+from tests.support.bench import LMDB, run
 from tests.support.etcd import needs_etcd
 
 QUEUE = Workload(mix={"insert": 1, "take": 1}, keys=300, key_bytes=50, key_order="time")
@@ -71,3 +73,37 @@ def test_disk_writes_are_per_key_or_absent(
     comparison = AgedBenchmark(load, "embedded").comparison
     rows = dict(details(comparison, [Result(comparison, "lmdb", "", [sample])]))
     assert [rows["disk writes per put"], rows["bytes written per put"]] == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "level"),
+    [
+        ("lmdb", "embedded"),
+        ("lmdb", "server"),
+        pytest.param("etcd", "server", marks=needs_etcd),
+    ],
+)
+def test_each_round_compacts_the_one_before(name, level, tmp_path, monkeypatch):
+    """At the end, only the last round's history is left, and the result says so."""
+    bench = AgedBenchmark(Workload(mix={"put": 1}, keys=50, clients=4), level)
+
+    def check_history(subject, result):
+        task = bench.tasks[name]
+        bench.close_child(subject)
+        url = f"http://127.0.0.1:{task.port}"
+        with resumed(task.pids):
+            store = (
+                revstore.connect(url) if task.port else revstore.open(task.directory)
+            )
+            with store:
+                store.count()  # A client learns the revision from a response.
+                oldest = store.revision - len(task.operations) - len(task.paced)
+                assert store.get("any", revision=oldest) is None
+                with pytest.raises(revstore.errors.CompactedError):
+                    store.get("any", revision=oldest - 1)
+
+    monkeypatch.setattr(bench, "closing_steps", lambda *_: [check_history])
+    (result,) = run(bench, tmp_path, parse_subject(name))
+    assert not result.problem
+    assert re.fullmatch(r"compacted once a round, .* [\d,]+ writes", result.compaction)

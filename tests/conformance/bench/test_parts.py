@@ -14,7 +14,14 @@ from revstore_bench.engines import RawFile
 from revstore_bench.parts import Part, log_service, split_options
 from revstore_bench.results import load
 from revstore_bench.servers import BenchCluster
-from revstore_bench.subjects import CLUSTER, EMBEDDED, RELAXED, SERVER, parse_subjects
+from revstore_bench.subjects import (
+    CLUSTER,
+    DURABLE,
+    EMBEDDED,
+    RELAXED,
+    SERVER,
+    parse_subjects,
+)
 from revstore_bench.workload import Workload
 from tests.support.bench import TINY_BUDGET, run
 from tests.support.plugins.distributions import site
@@ -162,3 +169,56 @@ def test_raw_file_on_macos(tmp_path, monkeypatch):
     engine.put([(b"key", b"value")])
     engine.close()
     assert b"keyvalue" in (tmp_path / "log").read_bytes()
+
+
+DECLARING = """
+    import msgspec
+    from revstore.hookspecs import BackendPlugin, WalPlugin, hookimpl
+    from revstore.interfaces.backend import BackendCapabilities, Durability
+    from revstore.interfaces.wal import WalCapabilities
+
+    class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+        lazy: bool = {is_lazy}
+
+    COMMON = dict(
+        name="{name}", summary="x", api_version=2, options=Options,
+        flag_options={{"unsafe-no-fsync": "lazy"}},
+    )
+
+    @hookimpl
+    def revstore_register_wal(register):
+        register(WalPlugin(
+            capabilities=WalCapabilities(persistent=True),
+            factory=lambda directory, metadata, threaded, options: None, **COMMON,
+        ))
+
+    @hookimpl
+    def revstore_register_backend(register):
+        register(BackendPlugin(
+            capabilities=BackendCapabilities(Durability.{level}, persistent=True),
+            factory=lambda directory, keyspaces, options: None, **COMMON,
+        ))
+"""
+
+
+@pytest.mark.parametrize(
+    ("backend", "wal", "durability"),
+    [
+        ("lmdb", "mine", DURABLE),
+        ("lmdb", "mine:lazy=true", RELAXED),
+        ("lmdb:wal.lazy=true", "mine", RELAXED),
+        ("lmdb", "lazy", RELAXED),
+        ("lmdb", "lazy:lazy=false", DURABLE),
+        ("mine", "segment", DURABLE),
+        ("mine:lazy=true", "segment", RELAXED),
+        ("weak", "segment", RELAXED),
+        ("memory", "segment", DURABLE),
+    ],
+)
+def test_durability_is_what_the_plugins_declare(backend, wal, durability, site):
+    """The option that skips syncs can have any name, and be on by default."""
+    for name, level in (("mine", "SYNC"), ("lazy", "SYNC"), ("weak", "ORDERED")):
+        source = DECLARING.format(name=name, is_lazy=name == "lazy", level=level)
+        site.plugin(name, source)
+    (subject,) = parse_subjects([backend], EMBEDDED, {"wal": [wal]})
+    assert subject.durability == durability

@@ -3,10 +3,12 @@
 import os
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from revstore.cli.main import main
+from revstore.errors import UsageError
 from revstore_bench import measure, steal
 from revstore_bench.aged import AgedBenchmark
 from revstore_bench.commands import compare
@@ -200,3 +202,15 @@ def test_another_program_counts_as_a_disturbance():
     with subprocess.Popen([sys.executable, "-c", burn], stdin=pipe, stdout=pipe) as p:
         p.stdout.readline()
         assert steal._other_programs_s() > before_s
+
+
+@pytest.mark.parametrize(("flags", "minutes"), [([], 9), (["--minutes=2"], 2)])
+def test_servers_get_three_workloads_with_curves(flags, minutes, monkeypatch):
+    """With all of them, none would reach a verdict in ten minutes."""
+    runner = Mock(side_effect=UsageError("enough"))
+    monkeypatch.setattr("revstore_bench.commands.compare.run_all", runner)
+    main(["bench", "compare", "lmdb", "--as=server", *flags])
+    entries, limit, *_ = runner.call_args.args
+    names = [bench.comparison.name for bench, _ in entries if bench._has_curve]
+    assert names == ["ycsb-b", "write-heavy", "kubernetes"]
+    assert (len(entries), limit) == (3, minutes)
