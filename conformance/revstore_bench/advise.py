@@ -14,6 +14,7 @@ from revstore.plugin.descriptors import options_to_try
 from revstore.plugin.manager import PluginManager
 from revstore_bench import advice_size, tables
 from revstore_bench.advice_size import loading_s, space_bytes
+from revstore_bench.advice_split import SplitAdvice, name_prefix, weigh_split
 from revstore_bench.directories import choose_directory
 from revstore_bench.disks import LOCAL, Disk
 from revstore_bench.lineup import line_up, obstacle
@@ -61,9 +62,9 @@ class NoEvidenceError(RevstoreError):
 
 
 class Advisor:
-    """Compares the backends as they are given, and then with other options.
+    """Compares the backends as they are given, with other options, and by prefix.
 
-    ``run`` collects the samples of both comparisons, whatever their outcome.
+    ``run`` collects the samples of all comparisons, whatever their outcome.
     """
 
     def __init__(
@@ -83,7 +84,10 @@ class Advisor:
         self.workload = workload
         """The workload at the size that is measured."""
         self.run = Run({})
-        self._subjects = parse_subjects(names, level)
+        # A tie goes to the first, so that it causes no conversion.
+        self._subjects = sorted(
+            parse_subjects(names, level), key=lambda s: s.backend != workload.runs_on
+        )
         # Before any measuring, so that a plugin's mistake costs no time.
         self._variants = {s.name: list(variants(s, workload)) for s in self._subjects}
         self._level = level
@@ -110,7 +114,7 @@ class Advisor:
         return self._store_count * (self._usual_rounds_s + self._loading_s) / 60
 
     def choose_backend(self, minutes: float) -> tuple[Subject, str]:
-        """Return the best backend and the evidence; ``minutes`` includes ``tune``.
+        """Return the best backend and the evidence; ``minutes`` is for all steps.
 
         Raises:
             NoEvidenceError: the measurements do not support a choice.
@@ -127,8 +131,7 @@ class Advisor:
     def tune(self, best: Subject) -> tuple[Subject, str]:
         """Return the subject that leads ``best``, or else ``best``; and the evidence."""
         challengers, lines = self._find_challengers(best)
-        was_stopped = NOT_MEASURED in self.run.machine
-        left_s = 0 if was_stopped else self._end - time.monotonic()
+        left_s = self._left_s
         by_space = self._free_bytes / space_bytes(self.workload) / self._members
         room = max(0, int(min(left_s / self._store_s + 0.5, by_space)) - 1)
         if skipped := challengers[room:]:
@@ -145,7 +148,41 @@ class Advisor:
             best = next(subject for subject in (best, *tried) if subject.name == name)
             lines = reasons + lines
             table = _options_table(run.results) + _warning(run)
-        return best, _indent(lines or ["there are none to try"]) + f"\n{table}"
+        return best, indent(lines or ["there are none to try"]) + f"\n{table}"
+
+    def try_two_stores(self, best: Subject) -> SplitAdvice | None:
+        """Measure each prefix alone; return None if there is nothing to divide."""
+        load = self.workload
+        if not (rivals := self._rivals(best)):
+            return None
+        subjects = [best, *rivals]
+        needed_s = len(load.prefixes) * len(subjects) * self._store_s
+        if self._left_s < needed_s / 2:
+            return SplitAdvice("not measured, for lack of time (--minutes)")
+        measured: list[Sequence[Result]] = []
+        for number, prefix in enumerate(load.prefixes, 1):
+            title = f"{load.title or load.name}, only {name_prefix(number, prefix)}"
+            name = f"{load.name} prefix {number}"
+            alone = replace(load.only(prefix), name=name, title=title)
+            share_s = self._left_s / (len(load.prefixes) - len(measured))
+            results = self._measure(alone, subjects, share_s / 60).results
+            if not results or NOT_MEASURED in self.run.machine:
+                return SplitAdvice("not finished in time (--minutes)")
+            measured.append(results)
+        return weigh_split(load.prefixes, measured)
+
+    def _rivals(self, best: Subject) -> list[Subject]:
+        """Return the subjects that a second store could use."""
+        # Only rates add up over the prefixes.
+        if len(self.workload.prefixes) < 2 or self.workload.decided_by != "rate":
+            return []
+        return [
+            other
+            for other in self._subjects
+            if other.backend != best.backend
+            and other.durability == best.durability
+            and not is_reference(other.backend)
+        ]
 
     def _find_challengers(self, best: Subject) -> tuple[list[Subject], list[str]]:
         """Return the subjects that may beat ``best``, and why others are left out."""
@@ -188,11 +225,19 @@ class Advisor:
         return run
 
     @property
+    def _left_s(self) -> float:
+        was_stopped = NOT_MEASURED in self.run.machine
+        return 0 if was_stopped else self._end - time.monotonic()
+
+    @property
     def _store_count(self) -> int:
-        """The most subjects that both comparisons can have together."""
+        """The most subjects that all comparisons can have together."""
         options = sum(map(len, self._variants.values())) + self.workload.writes
         # The winner is measured again, beside the options.
-        return len(self._subjects) + (options + 1 if options else 0)
+        count = len(self._subjects) + (options + 1 if options else 0)
+        if any(map(self._rivals, self._subjects)):
+            count += len(self.workload.prefixes) * len(self._subjects)
+        return count
 
     @property
     def _usual_rounds_s(self) -> float:
@@ -267,7 +312,7 @@ def weigh(run: Run) -> tuple[str, str]:
         reason += "; any of them is a good choice"
     return (
         choice.subject,
-        f"{_indent([reason, *verdict.notes, *verdict.trade_offs])}\n{table}",
+        f"{indent([reason, *verdict.notes, *verdict.trade_offs])}\n{table}",
     )
 
 
@@ -302,5 +347,5 @@ def _warning(run: Run) -> str:
     return f"warning: {run.machine['warning']}\n" if "warning" in run.machine else ""
 
 
-def _indent(lines: Sequence[str]) -> str:
+def indent(lines: Sequence[str]) -> str:
     return "".join(f"    {line}\n" for line in lines)

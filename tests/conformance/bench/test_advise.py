@@ -22,6 +22,16 @@ from tests.support.server import ServerProcess
 
 CACHE = "rocksdb:block_cache_bytes=512MiB"
 BOTH = "--backend lmdb --backend rocksdb"
+TWO_PREFIXES = """
+[[prefixes]]
+value_bytes = 8000
+mix = { get = 90 }
+
+[[prefixes]]
+title = "/events/"
+batch = 10
+mix = { insert = 1 }
+"""
 
 
 class Engine:
@@ -29,14 +39,18 @@ class Engine:
 
     def __init__(self):
         self.rates = {"lmdb": 1000, "rocksdb": 800}
+        self.prefix_rates = {}
+        """Replaces ``rates`` for the prefix of each number."""
         self.calls = []
 
     def run_all(self, entries, *_, **__):
         ((bench, subjects),) = entries
         self.calls.append((bench, [subject.name for subject in subjects]))
         run = Run({"warning": "the machine is busy"})
+        _, _, number = bench.comparison.name.partition(" prefix ")
+        rates = self.prefix_rates.get(number, self.rates)
         for subject in subjects:
-            rate = self.rates.get(subject.name, self.rates[subject.backend])
+            rate = rates.get(subject.name, rates[subject.backend])
             samples = [{"rate": rate + n / 10} for n in range(16)] if rate else []
             problem = "" if rate else "it broke"
             result = Result(bench.comparison, subject.name, "synced", samples, problem)
@@ -55,7 +69,8 @@ def engine(monkeypatch, tmp_path):
 @pytest.fixture
 def ask(engine, capsys):
     def ask(arguments=BOTH, fields="", status=0):
-        Path("mine.toml").write_text(f"mix = {{get = 1, put = 1}}\n{fields}")
+        mix = "" if "mix" in fields else "mix = {get = 1, put = 1}"
+        Path("mine.toml").write_text(f"{mix}\n{fields}")
         command = f"bench advise --workload mine.toml {arguments}"
         assert main(command.split()) == status
         return "".join(capsys.readouterr())
@@ -178,6 +193,61 @@ def test_a_recorded_server_is_measured_as_one(engine, monkeypatch, capsys):
     printed = capsys.readouterr().out.partition("Measuring servers")[0]
     assert parse_workload(printed).notes == recorded.notes
     assert {bench.comparison.level for bench, _ in engine.calls} == {"server"}
+
+
+@pytest.mark.parametrize(
+    ("reads", "writes", "conclusion"),
+    [
+        # 90 keys at 9,000 a second, and 10 at 1,000 or 2,000: 20 ms against 15.
+        (3000, 2000, "about 1.33 times as fast as one, with prefix 2 in a second"),
+        (3000, 1150, "no, they would gain less than 10%"),
+        (3000, 500, "no, they would gain less than 10%"),
+        (18_000, 2000, "no, they would gain less than 10%"),
+        (3000, 0, "not known, because prefix 2 was not measured"),
+    ],
+)
+def test_two_stores_must_gain_on_the_whole_mix(reads, writes, conclusion, engine, ask):
+    """A lead on a prefix counts by the time that its calls take."""
+    engine.prefix_rates = {
+        "1": {"lmdb": 9000, "rocksdb": reads},
+        "2": {"lmdb": 1000, "rocksdb": writes},
+    }
+    output = ask(fields=TWO_PREFIXES, status=0 if writes else 1)
+    assert f"Two stores: {conclusion}" in output
+    assert ("Two would be" in output) == conclusion.startswith("about")
+    assert "Recommended: lmdb\n" in output
+    assert not writes or "prefix 2, /events/ (20,000 keys, values of 256 B" in output
+    alone = [bench.workload for bench, _ in engine.calls[-2:]]
+    assert [load.mix for load in alone] == [{"get": 90}, {"insert": 1}]
+
+
+def test_two_stores_are_not_guessed(engine, ask):
+    """Without time, a second backend or a second prefix, no prefix is measured."""
+    assert "Two stores: not measured" in ask(f"{BOTH} --minutes 0.3", TWO_PREFIXES)
+    engine.rates["raw-lmdb"] = 5000
+    assert "Two stores" not in ask("--backend lmdb --backend raw-lmdb", TWO_PREFIXES)
+    assert "Two stores" not in ask()
+    assert not any("prefix" in bench.comparison.name for bench, _ in engine.calls)
+
+
+@pytest.mark.parametrize(
+    ("in_use", "rates", "best"),
+    [
+        ("lmdb", {}, "lmdb"),
+        ("rocksdb", {}, "lmdb"),
+        ("rocksdb", {"rocksdb": 980}, "rocksdb"),
+        ("rocksdb", {CACHE: 1500}, CACHE),
+        ("lmdb", {CACHE: 1500}, CACHE),
+    ],
+)
+def test_the_backend_in_use_is_not_converted(in_use, rates, best, engine, ask):
+    """It wins a tie, and other options for it come without a conversion."""
+    engine.rates |= rates
+    output = ask(fields=f"runs_on = '{in_use}'")
+    assert f"Recommended: {best}\n" in output
+    stays = best.startswith(in_use)
+    assert ("convert" in output, "already runs on" in output) == (not stays, stays)
+    assert ("block_cache_bytes = 536870912" in output) == (best == CACHE)
 
 
 @pytest.fixture
