@@ -8,8 +8,9 @@ from tempfile import gettempdir
 import click
 
 from revstore_bench import advice_size
+from revstore_bench.advice_split import SplitAdvice
 from revstore_bench.advice_steps import describe_steps
-from revstore_bench.advise import Advisor, NoEvidenceError
+from revstore_bench.advise import Advisor, NoEvidenceError, indent
 from revstore_bench.commands import options, record
 from revstore_bench.commands.compare import fail_for_problems, save_samples
 from revstore_bench.directories import memory_warning
@@ -32,6 +33,7 @@ STORES = {
 @click.option("--workload", "name", help="A name or a TOML file.")
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
 @record.seconds
+@record.names
 @click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
 @options.level(
     None,
@@ -52,6 +54,7 @@ def advise(
     name: str | None,
     endpoint: str | None,
     seconds: float,
+    names: bool,
     backends: tuple[str, ...],
     level: str | None,
     size: str | None,
@@ -63,6 +66,7 @@ def advise(
     """Recommend a backend and settings for a workload, and print the configuration.
 
     --record first records a server (http://127.0.0.1:2379), as "bench record" does.
+    If the workload has prefixes, it also says whether two stores would be faster.
     Exits with 1 if the measurements decide nothing.
     """
     if (name is None) == (endpoint is None):
@@ -71,7 +75,7 @@ def advise(
     size_bytes = parse_sizes([size])[0] if size and size.lower() != FULL else 0
     with open_volumes([disk], directory) as volumes:
         if endpoint:
-            workload = record.record_server(endpoint, seconds)
+            workload = record.record_server(endpoint, seconds, names)
             click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
         else:
             workload = find_workload(name or "")
@@ -95,9 +99,11 @@ def advise(
             click.echo(f"The workload notes: {note}")
         try:
             best = _choose(advisor, minutes)
+            if split := advisor.try_two_stores(best):
+                click.echo(f"Two stores: {split.conclusion}\n{indent(split.evidence)}")
         finally:
             _save(advisor, out)
-    _print_steps(best, workload, advisor.workload)
+    _print_steps(best, split, workload, advisor.workload)
     fail_for_problems(advisor.run)
 
 
@@ -126,11 +132,15 @@ def _save(advisor: Advisor, out: Path) -> None:
         save_samples(advisor.run, out)
 
 
-def _print_steps(best: Subject, real: Workload, measured: Workload) -> None:
+def _print_steps(
+    best: Subject, split: SplitAdvice | None, real: Workload, measured: Workload
+) -> None:
     """Print the conclusion. The quota is for the larger of the two sizes."""
     limits = ""
     if measured.keys < real.keys:
         limits = f", measured with only {measured.keys:,} of {real.keys:,} keys"
     click.echo(f"\nRecommended: {best.name}{limits}\n")
+    if split and split.is_better:
+        click.echo(f"That is for one store. Two would be {split.conclusion}.\n")
     larger = real if real.keys > measured.keys else measured
     click.echo(describe_steps(best, larger), nl=False)

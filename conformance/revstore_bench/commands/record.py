@@ -26,6 +26,9 @@ STOPPED = (signal.SIGINT, *PASSED_ON)
 seconds = click.option(
     "--seconds", type=options.DURATION, default=60.0, help="Time to record a server."
 )
+names = click.option(
+    "--names", is_flag=True, help="Record the names of the prefixes that differ."
+)
 
 
 def with_login(command: click.Command) -> click.Command:
@@ -36,40 +39,40 @@ def with_login(command: click.Command) -> click.Command:
     return command
 
 
-def record_server(endpoint: str, seconds: float) -> Workload:
+def record_server(endpoint: str, seconds: float, names: bool) -> Workload:
     flags = click.get_current_context().ensure_object(Flags)
     tls, (user, password) = tls_for(flags), credentials_for(flags)
-    return summarize(
-        asyncio.run(observe_server(endpoint, seconds, tls, user, password))
-    )
+    seen = asyncio.run(observe_server(endpoint, seconds, tls, user, password))
+    return summarize(seen, names)
 
 
 @with_login
 @click.command()
 @click.argument("source", nargs=-1, required=True, metavar="URL | -- PROGRAM [ARG]...")
 @seconds
+@names
 @click.option(
     "--out", type=options.NEW_FILE, default="recorded.toml", help="The workload file."
 )
-def record(source: tuple[str, ...], seconds: float, out: Path) -> None:
+def record(source: tuple[str, ...], seconds: float, names: bool, out: Path) -> None:
     """Record the calls to a server, or of a program that embeds a store, as a workload.
 
     The server is revstore or etcd. A program needs no change, and is recorded until it
-    ends, by Ctrl-C if need be. The file has no keys or values, and lists what had to be
-    assumed. Pass it to advise or compare as --workload.
+    ends, by Ctrl-C if need be. The file keeps reads, writes and unlike prefixes apart.
+    It has no keys or values, and lists what had to be assumed. Pass it to advise or compare as --workload.
     """
     _check_output(out)
     status = 0
     if len(source) == 1 and ENDPOINT.search(source[0]):
-        workload = record_server(source[0], seconds)
+        workload = record_server(source[0], seconds, names)
     else:
         context = click.get_current_context()
         if context.get_parameter_source("seconds") is not ParameterSource.DEFAULT:
             raise click.UsageError(
                 "--seconds is for a URL; a program is recorded whole"
             )
-        seen, status = observe_program(source)
-        workload = summarize(seen)
+        seen, status = observe_program(source, names)
+        workload = summarize(seen, names)
     out.write_text(to_toml(workload), encoding="utf-8")
     click.echo(
         f"Recorded in {out}. Next: revstore bench advise --workload {out}", err=True

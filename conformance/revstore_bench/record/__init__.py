@@ -1,5 +1,5 @@
 """Records a real store's calls as a workload.
 
-Each source (``members``, ``outside``, ``program``) yields an ``Observation``, and
-``summary`` turns any of them into a workload.
+Each source (``members``, ``estimate``, ``program``) yields an ``Observation``.
+``prefixes`` divides its keys into groups, and ``summary`` turns those into a workload.
 """

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from revstore.errors import UsageError
 from revstore_bench.record.glimpse import Glimpse
 from revstore_bench.record.observation import Observation, mean_by_key
-from revstore_bench.record.scrape import PUTS, Metrics
-from revstore_member.api.recording.samples import CallSample, StoreFacts
+from revstore_bench.record.prefixes import UNCOUNTED, find_busy
+from revstore_bench.record.scrape import BACKEND, PUTS, Metrics
+from revstore_member.api.recording.samples import CallSample, StoreFacts, lineage
 
 KEY_BYTES = 40
 """The assumed size of a key, which no metric reports."""
@@ -52,6 +53,9 @@ def estimate(before: Metrics, after: Metrics, glimpse: Glimpse) -> Observation:
     seen.note("These are the cluster's writes, and one member's reads.")
     if glimpse.is_partial:
         seen.note("The keys that the user may not read are assumed to be like others.")
+    if glimpse.prefix_keys is None:
+        seen.note(UNCOUNTED)
+    seen.prefix_keys = glimpse.prefix_keys or {}
     reads, write_txns = _count_calls(deltas)
     answered = reads + max(0, deltas[REVISION]) + deltas[f"{LEASE}_renewed_total"]
     sent = deltas["etcd_network_client_grpc_sent_bytes_total"] - REPLY_BYTES * answered
@@ -74,8 +78,10 @@ def estimate(before: Metrics, after: Metrics, glimpse: Glimpse) -> Observation:
         sample.watchers = round(events / changed)
     seen.add(writes)
     if reads:
-        pairs_sent = max(0, sent - events * event_bytes) / _pair_bytes(stored)
-        seen.add(_reads(seen, stored, reads, pairs_sent if sent > 0 else reads))
+        read_bytes = max(0, sent - events * event_bytes)
+        read = _guess_read_pairs(seen, stored, written, read_bytes / reads)
+        pairs_sent = read_bytes / _pair_bytes(read)
+        seen.add(_reads(seen, read, reads, pairs_sent if sent > 0 else reads))
     for kind, method in (("grant", "LeaseGrant"), ("revoke", "LeaseRevoke")):
         seen.add(_like([CallSample(kind=kind, weight=1)], deltas[method]))
     return seen
@@ -90,6 +96,7 @@ def _describe_store(metrics: Metrics, glimpse: Glimpse) -> StoreFacts:
         keys=int(metrics[KEYS]),
         leases=int(leases),
         renewals=int(metrics[f"{LEASE}_renewed_total"]),
+        backend=next((n.removeprefix(BACKEND) for n in metrics if BACKEND in n), ""),
     )
 
 
@@ -182,7 +189,28 @@ def _counted_writes(
     alike = {"keys": batch, "checksum": None, "ascends": None}
     yield from _like(pairs, inserts, kind="insert", **alike)
     yield from _like(pairs, puts - inserts, kind="put", **alike)
-    yield from _like([CallSample(kind="delete", weight=1, keys=1)], deletions)
+    yield from _like(_without_pairs(pairs), deletions, kind="delete")
+
+
+def _guess_read_pairs(
+    seen: Observation,
+    stored: Sequence[CallSample],
+    written: Sequence[CallSample],
+    bytes_per_read: float,
+) -> Sequence[CallSample]:
+    """Return the stored pairs whose size explains the responses; by default, all."""
+    busy = find_busy(written)
+    parents = {prefix[:-1] for prefix in busy}
+    changing = busy - parents
+    unwritten = [p for p in stored if changing.isdisjoint(lineage(p.prefix))]
+    rewritten = [p for p in stored if not changing.isdisjoint(lineage(p.prefix))]
+    guesses = {"all": stored, "unwritten": unwritten, "written": rewritten}
+    for name, pairs in guesses.items():
+        if pairs and abs(bytes_per_read / _pair_bytes(pairs) - 1) <= TOLERANCE:
+            seen.note(f"By the size of the responses, reads go to {name} prefixes.")
+            return pairs
+    seen.note("Reads are assumed to go to all prefixes, by their numbers of keys.")
+    return stored
 
 
 def _reads(
@@ -205,9 +233,16 @@ def _reads(
             f"A read returned {pairs_sent / reads:.3g} pairs on average. Ranges are "
             f"assumed to have {rows:,} rows, and the other reads to be gets."
         )
-    miss = CallSample(kind="get", weight=1, keys=1, is_miss=True)
-    yield from _like([miss], misses)
+    yield from _like(_without_pairs(pairs), misses, is_miss=True)
     yield from _like(pairs, reads - ranges - misses, kind="get", keys=1)
+
+
+def _without_pairs(pairs: Sequence[CallSample]) -> list[CallSample]:
+    """Return calls of one key that have only the prefixes and weights of these."""
+    return [
+        CallSample(kind="get", weight=pair.weight, keys=1, prefix=pair.prefix)
+        for pair in pairs
+    ]
 
 
 def _like(

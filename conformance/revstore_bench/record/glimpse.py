@@ -14,10 +14,12 @@ from itertools import groupby
 from revstore import KeyValue, WatchCanceled, WatchEvent
 from revstore.client import AsyncClient
 from revstore.client.raw import ALL, Span
+from revstore.errors import RevstoreError
+from revstore_bench.record.prefixes import count_busy
 from revstore_bench.record.survey import KeyPart, survey
 from revstore_commands.ctl.queries.reading import OPEN_END, readable_spans
 from revstore_member.api.recording.effects import Effect, pair_effect
-from revstore_member.api.recording.samples import CallSample, Describer
+from revstore_member.api.recording.samples import CallSample, Describer, Prefix
 
 KEYS_MAX = 500_000
 """A larger store is not surveyed: counting its keys would hold up etcd's writes."""
@@ -35,6 +37,8 @@ class Glimpse:
     writes: list[CallSample] = field(default_factory=list)
     """The effects of consecutive revisions."""
     revisions: int = 0
+    prefix_keys: dict[Prefix, int] | None = None
+    """The number of keys of the busy prefixes; None if they were not counted."""
     leases: set[int] = field(default_factory=set)
     is_partial: bool = False
     """True if the user may not read all keys."""
@@ -55,7 +59,12 @@ async def take_glimpse(client: AsyncClient, keys: int, seconds: float) -> Glimps
         async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
             for span in spans:
                 group.create_task(reader.watch(span, EVENTS_MAX // len(spans)))
-    return reader.glimpse
+    glimpse = reader.glimpse
+    if keys <= KEYS_MAX:
+        with suppress(RevstoreError):  # The user may read only a part of a prefix.
+            samples = [*glimpse.stored, *glimpse.writes]
+            glimpse.prefix_keys = await count_busy(client, samples)
+    return glimpse
 
 
 class _Reader:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from math import log, sqrt
+from math import comb, log, sqrt
 from typing import Any
 
 from revstore_bench.record.observation import (
@@ -24,6 +24,8 @@ REPEATS_MIN = 20
 """Fewer samples that repeat an earlier one's key may be chance."""
 UNEVEN = 1.5
 """Keys are hot if they repeat this many times as often as uniform ones."""
+APART = 3
+"""Reads and writes differ if one repeats its keys this many times as often."""
 NEWEST_KEYS = 0.01
 NEWEST_INSERTS = 0.05
 """A key is new while it is within these shares of all keys and of those inserted."""
@@ -33,8 +35,10 @@ EXACT_TERMS = 50
 BISECTIONS = 20
 
 
-def fit_popularity(seen: Observation, keys: int) -> dict[str, Any]:
-    """Return the workload's ``choice`` and its parameters."""
+def fit_popularity(
+    seen: Observation, keys: int
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return ``choice`` and its parameters, and those of the writes if they differ."""
     draws = list(filter(_is_draw, seen.samples))
     if seen.of("range", "count"):
         seen.note(
@@ -42,10 +46,36 @@ def fit_popularity(seen: Observation, keys: int) -> dict[str, Any]:
         )
     if len(draws) >= REPEATS_MIN and _prefers_latest(seen, keys):
         seen.note("New keys are the most popular; the skew towards them is assumed.")
-        return {"choice": "latest"}
+        return {"choice": "latest"}, {}
+    gets = [sample for sample in draws if sample.kind == "get"]
+    puts = [sample for sample in draws if sample.kind == "put"]
+    if _differ(gets, puts, keys):
+        return _fit(seen, gets, keys), {"choice": "uniform"} | _fit(seen, puts, keys)
+    return _fit(seen, draws, keys), {}
+
+
+def _differ(gets: list[CallSample], puts: list[CallSample], keys: int) -> bool:
+    """Return True if one kind of call repeats its keys far more than the other."""
+    fewest = min(len(gets), len(puts))
+    if fewest < REPEATS_MIN:
+        return False
+    lower, higher = sorted(
+        max(_chances_of_same_key(_weights_by_key(draws))[0], 1 / keys)
+        for draws in (gets, puts)
+    )
+    # With too few samples, a kind may have no repeats although its keys are as hot.
+    return higher > APART * lower and higher * comb(fewest, 2) >= REPEATS_MIN
+
+
+def _weights_by_key(draws: Iterable[CallSample]) -> list[list[float]]:
     by_key = defaultdict(list)
     for sample in draws:
         by_key[sample.checksum].append(touched_keys(sample))
+    return list(by_key.values())
+
+
+def _fit(seen: Observation, draws: list[CallSample], keys: int) -> dict[str, Any]:
+    by_key = _weights_by_key(draws)
     if len(draws) - len(by_key) < REPEATS_MIN:
         if draws:
             seen.note(
@@ -53,7 +83,7 @@ def fit_popularity(seen: Observation, keys: int) -> dict[str, Any]:
                 "to be equally popular."
             )
         return {}
-    pairs, triples = _chances_of_same_key(list(by_key.values()))
+    pairs, triples = _chances_of_same_key(by_key)
     if pairs * keys < UNEVEN:
         return {}
     skew = _fit_skew(pairs, keys)

@@ -10,7 +10,9 @@ import msgspec
 
 from revstore.activity.reports import MemberReport, Poll
 from revstore.client import AsyncClient
+from revstore.errors import RevstoreError
 from revstore_bench.record.observation import Observation
+from revstore_bench.record.prefixes import UNCOUNTED, count_busy
 from revstore_commands.ctl.queries.activity import POLL_TIMEOUT_S, poll_question
 from revstore_commands.ctl.queries.each_member import ActivityUnsupported, EachMember
 from revstore_library.client.shared_files import SHARED_SCHEME
@@ -45,6 +47,13 @@ async def observe_members(client: AsyncClient, seconds: float) -> Observation:
             seen.seconds = monotonic() - started_at
             await members.ask(question)
             _collect(members, seen, stores)
+    # Only now, or the counts would be among the samples.
+    try:
+        seen.prefix_keys = await count_busy(client, seen.samples)
+    except RevstoreError:
+        seen.note(UNCOUNTED)
+    if not all(store.backend for store in stores.values()):
+        seen.note("A member's release is too old to report the prefixes of its calls.")
     if len(stores) > 1:
         seen.note(f"These are the calls to {len(stores)} members, added up.")
     if client.endpoints[0].startswith(SHARED_SCHEME):

@@ -7,9 +7,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Literal
 
-from revstore_member.api.recording.samples import CallSample, StoreFacts
+from revstore_member.api.recording.samples import CallSample, Prefix, StoreFacts
 
 SAMPLES_MAX = 200_000
+READS = ("get", "range", "count")
 WRITES = ("put", "insert", "delete")
 
 
@@ -20,6 +21,8 @@ class Observation:
     runs_as: Literal["embedded", "server", "cluster"] = "server"
     samples: list[CallSample] = field(default_factory=list)
     states: list[StoreFacts] = field(default_factory=list)
+    prefix_keys: dict[Prefix, int] = field(default_factory=dict)
+    """The number of keys of the prefixes that were counted."""
     seconds: float = 0.0
     """The duration, if the samples have theirs."""
     notes: list[str] = field(default_factory=list)

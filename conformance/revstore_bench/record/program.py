@@ -14,20 +14,29 @@ import msgspec
 
 from revstore.errors import UsageError
 from revstore_bench.record.observation import Observation
-from revstore_library.embedded.recording.sample_file import FILE_BYTES_MAX, SampleLine
+from revstore_library.embedded.recording.sample_file import (
+    FILE_BYTES_MAX,
+    NAMES_VARIABLE,
+    SampleLine,
+)
 from revstore_library.embedded.settings import RECORD_VARIABLE
 
 PASSED_ON = (signal.SIGTERM, signal.SIGHUP)
 
 
-def observe_program(command: Sequence[str]) -> tuple[Observation, int]:
+def observe_program(
+    command: Sequence[str], names: bool = False
+) -> tuple[Observation, int]:
     """Run a program until it ends; return its calls, and its exit status.
+
+    The samples have checksums for prefixes, unless ``names`` is set.
 
     Raises:
         UsageError: it cannot be started, or has opened no store.
     """
     with NamedTemporaryFile(prefix="revstore-samples-") as file:
-        status = _run(command, {**os.environ, RECORD_VARIABLE: file.name})
+        variables = {RECORD_VARIABLE: file.name, NAMES_VARIABLE: "1" if names else ""}
+        status = _run(command, {**os.environ, **variables})
         seen = read_samples(file)
         if file.tell() >= FILE_BYTES_MAX:
             seen.note("The samples filled their file, so the later calls are missing.")
@@ -56,6 +65,8 @@ def read_samples(lines: Iterable[bytes]) -> Observation:
         if line.is_attached:
             attached_calls[line.store] += sum(each.weight for each in line.samples)
         seen.add(line.samples)
+        for prefix, keys in line.prefix_keys:
+            seen.prefix_keys[prefix] = max(keys, seen.prefix_keys.get(prefix, 0))
         if line.facts is not None:
             seen.states.append(line.facts)
     if not stores:

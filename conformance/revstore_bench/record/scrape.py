@@ -13,6 +13,8 @@ from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelTls
 
 TIMEOUT_S = 10
+BACKEND = "backend="
+"""Precedes the name of revstore's backend, which has an entry of its own."""
 PUTS = "etcd_mvcc_put_total"
 HINT = (
     "use a member's client URL, with --cacert, --cert and --key if it needs them, or "
@@ -34,6 +36,8 @@ def read_metrics(url: str, tls: ChannelTls | None = None) -> Metrics:
     for name, labels, value, *_ in (s for family in families for s in family.samples):
         is_call = name == "grpc_server_started_total"
         metrics[labels["grpc_method"] if is_call else name] += value
+        if name == "revstore_build_info":
+            metrics[BACKEND + labels.get("backend", "")] = value
     if PUTS not in metrics:
         raise UsageError(f"{url} does not serve revstore or etcd metrics; {HINT}")
     return metrics

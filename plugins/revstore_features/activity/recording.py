@@ -16,6 +16,7 @@ from revstore_member.api.recording.samples import (
     Describer,
     MemberSamples,
     key_facts,
+    prefix_levels,
     store_facts,
 )
 from revstore_member.replica.replica import Replica
@@ -86,8 +87,10 @@ class WorkloadSampler:
         is_recorded = call.method in RECORDED
         is_large = call.response_bytes > PARSED_BYTES_MAX
         if call.method == "RangeStream" or (is_recorded and is_large):
-            size = call.response_bytes
-            return [CallSample(kind="range", weight=weight, unparsed_bytes=size)]
+            sample = CallSample(kind="range", weight=weight)
+            sample.unparsed_bytes = call.response_bytes
+            sample.prefix = prefix_levels(getattr(call.parse(), "key", b""))
+            return [sample]
         if not is_recorded or (message := response_type(call.path)) is None:
             return []
         parsed = message.FromString(response)

@@ -6,7 +6,7 @@ Invariant: a call's result and its errors are those of the store's own connectio
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -14,16 +14,18 @@ from typing import Any, TypeVar, cast
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from revstore.common import native
+from revstore.common.prefixes import prefix_end
 from revstore.errors import RevstoreError
 from revstore.proto import rpc_pb2
 from revstore_library.embedded import jobs
 from revstore_library.embedded.aio import AsyncMemberConnection
 from revstore_library.embedded.recording.lookup import Facts, decode_facts, look_up
+from revstore_library.embedded.recording.prefix_tally import PrefixTally
 from revstore_library.embedded.recording.sample_file import SampleFile
 from revstore_library.embedded.settings import RECORD_VARIABLE
 from revstore_library.embedded.sharing.local_copy import UNKNOWN
 from revstore_library.embedded.sharing.methods import FACTS_PATH
-from revstore_library.store.calls import Call
+from revstore_library.store.calls import Call, count
 from revstore_library.store.methods import Method, RetryPolicy
 from revstore_library.store.values import KeyValue
 from revstore_member.api.recording.effects import (
@@ -32,6 +34,7 @@ from revstore_member.api.recording.effects import (
     get_effect,
     pair_effect,
 )
+from revstore_member.api.recording.samples import CallSample, KeyFacts, Prefix
 
 T = TypeVar("T")
 C = TypeVar("C", bound=AsyncMemberConnection)
@@ -53,6 +56,7 @@ class AsyncRecordedConnection:
         self._inner = inner
         self._path = path
         self._file = SampleFile(path, inner.shell.directory)
+        self._tally = PrefixTally()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
@@ -137,7 +141,8 @@ class AsyncRecordedConnection:
                 effect = Effect(kind="range")
             else:
                 effect = pair_effect("range", rows, pair)
-            sample = self._file.describer.describe(effect, weight)
+            effect.near = request.key
+            sample = self._describe(effect, weight)
             self._file.append([sample], None, self._is_attached)
 
     async def close(self) -> None:
@@ -152,6 +157,7 @@ class AsyncRecordedConnection:
         with suppress(RevstoreError):
             facts, _ = await self._look_up(b"", 0)
             self._file.append([], facts, self._is_attached)
+        await self._count_keys(self._tally.frequent())
 
     @property
     def _is_attached(self) -> bool:
@@ -174,10 +180,25 @@ class AsyncRecordedConnection:
                 written = None
                 if effect.revision:
                     facts, written = await self._look_up(effect.key, effect.revision)
-                samples.append(self._file.describer.describe(effect, weight, written))
+                samples.append(self._describe(effect, weight, written))
         if samples:
             samples[0].seconds = seconds
             self._file.append(samples, facts, self._is_attached)
+        await self._count_keys(self._tally.take_due())
+
+    def _describe(
+        self, effect: Effect, weight: float, written: KeyFacts | None = None
+    ) -> CallSample:
+        sample = self._file.describer.describe(effect, weight, written)
+        self._tally.add(sample.prefix)
+        return sample
+
+    async def _count_keys(self, prefixes: Iterable[Prefix]) -> None:
+        with suppress(RevstoreError):
+            for prefix in list(prefixes):
+                start = b"".join(prefix)
+                keys = await self._inner.call(count((start, prefix_end(start)), 0))
+                self._file.append_count(prefix, keys)
 
     async def _look_up(self, key: bytes, revision: int) -> Facts:
         request = rpc_pb2.RangeRequest(key=key, revision=revision)

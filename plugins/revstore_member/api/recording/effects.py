@@ -41,6 +41,8 @@ class Effect(msgspec.Struct, kw_only=True):
     keys: int = 0
     """Number of keys that were asked for by name, returned by a range, or written."""
     key: bytes = b""
+    near: bytes = b""
+    """A key of the request, which shows the prefix of an effect that has no ``key``."""
     value: bytes | None = None
     created: int = 0
     """The key's create revision; 0 if it is missing, or has not been looked up yet."""
@@ -100,7 +102,7 @@ def find_effects(request: Any, response: Any, random: Random) -> list[Effect]:
     if gets and not writes:
         effects.append(_get(*random.choice(gets), len(gets)))
     elif compared and not writes:
-        effects.append(Effect(kind="get", keys=len(compared)))
+        effects.append(Effect(kind="get", keys=len(compared), near=compared[0].key))
     return effects + writes
 
 
@@ -120,7 +122,7 @@ def _get(
     request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse, keys: int
 ) -> Effect:
     if request.count_only or request.keys_only:
-        return Effect(kind="get", keys=keys)
+        return Effect(kind="get", keys=keys, near=request.key)
     return get_effect(request.key, next(iter(response.kvs), None), keys)
 
 
@@ -134,6 +136,7 @@ def _scan(
     else:
         effect = Effect(kind="range")
     effect.counted = response.count
+    effect.near = request.key
     return effect
 
 

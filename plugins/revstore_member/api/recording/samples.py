@@ -1,11 +1,13 @@
 """The messages of a recording, and how effects turn into them.
 
-Invariant: of a key or a value, a message has only sizes and a key's 32-bit checksum.
+Invariant: of a key or a value, a message has only sizes, a key's 32-bit checksum,
+and its prefix.
 Both sides ignore unknown fields, so a new field needs a default.
 """
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections import deque
 from random import Random
@@ -26,6 +28,14 @@ BLOCKS_MAX = 4
 NEIGHBORS_MAX = 64
 PARENTS_MAX = 1024
 WATCHED_RANGES_MAX = 10_000
+PREFIX_LEVELS_MAX = 6
+PREFIX_BYTES_MAX = 128
+PREFIX_SAMPLES_MIN = 16
+"""Fewer samples say too little about a prefix to set it apart."""
+_LEVEL = re.compile(rb"[/:._|-]*[^/:._|-]+[/:._|-]")
+
+Prefix = tuple[bytes, ...]
+"""The levels of a prefix, such as ``(b"/registry/", b"pods/")``."""
 
 
 class StoreFacts(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -36,6 +46,7 @@ class StoreFacts(msgspec.Struct, kw_only=True, omit_defaults=True):
     leases: int = 0
     renewals: int = 0
     ended_leases: int = 0
+    backend: str = ""
 
 
 class KeyFacts(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -58,6 +69,7 @@ class CallSample(msgspec.Struct, kw_only=True, omit_defaults=True, gc=False):
     unparsed_bytes: int = 0
     """The size of a range's response, if its keys were not counted."""
     key_bytes: int = 0
+    prefix: Prefix = ()
     checksum: int | None = None
     """Tells if two samples have the same key."""
     ascends: bool | None = None
@@ -77,6 +89,23 @@ class MemberSamples(msgspec.Struct, kw_only=True):
     store: StoreFacts
 
 
+def prefix_levels(key: bytes) -> Prefix:
+    """Return a key up to its last separator, as far as a recording looks."""
+    levels: list[bytes] = []
+    end = 0
+    while len(levels) < PREFIX_LEVELS_MAX:
+        if not (level := _LEVEL.match(key, end, PREFIX_BYTES_MAX)):
+            break
+        levels.append(level[0])
+        end = level.end()
+    return tuple(levels)
+
+
+def lineage(prefix: Prefix) -> list[Prefix]:
+    """Return a prefix's first level, its first two levels, and so on up to itself."""
+    return [prefix[: length + 1] for length in range(len(prefix))]
+
+
 def store_facts(replica: Replica) -> StoreFacts:
     return StoreFacts(
         revision=replica.store.revision,
@@ -84,6 +113,7 @@ def store_facts(replica: Replica) -> StoreFacts:
         leases=len(replica.lessor),
         renewals=replica.lessor.counts.renewed,
         ended_leases=replica.lessor.counts.revoked,
+        backend=replica.settings.backend.name,
     )
 
 
@@ -123,6 +153,7 @@ class Describer:
             keys=effect.keys,
             reads=effect.reads,
             counted=effect.counted,
+            prefix=prefix_levels(effect.key or effect.near),
             created=facts.created,
             is_leased=effect.is_leased,
             watchers=facts.watchers,

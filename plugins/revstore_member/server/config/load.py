@@ -47,6 +47,7 @@ RESERVED_VARIABLES = frozenset(
         "REVSTORE_PLUGINS",
         "REVSTORE_PYTHON",
         "REVSTORE_RECORD",
+        "REVSTORE_RECORD_NAMES",
         "REVSTORE_TRACE_PLUGINS",
     }
 )

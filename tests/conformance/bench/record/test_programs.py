@@ -2,6 +2,7 @@
 
 import signal
 import sys
+from base64 import b64encode
 
 import pytest
 
@@ -50,14 +51,27 @@ with revstore.open("data") as store:
             store.put(str(n), "value", lease=lease)
         lease.revoke()
 """
+SHOP = """
+import os, revstore
+store = revstore.open("data")
+store.put_many({f"/secret-goods/{n:03}": bytes(5000) for n in range(100)})
+for n in range(60):
+    store.put(f"/secret-log/{n:03}", bytes(50))
+    for step in range(3):
+        store.get(f"/secret-goods/{(3 * n + step) % 100:03}")
+with open("samples", "w") as copy:
+    copy.write(open(os.environ["REVSTORE_RECORD"]).read())
+store.close()
+"""
 
 
 @pytest.fixture
 def record(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
-    def record(script, status=0):
-        assert main(["bench", "record", "--", sys.executable, "-c", script]) == status
+    def record(script, status=0, flags=()):
+        program = [sys.executable, "-c", script]
+        assert main(["bench", "record", *flags, "--", *program]) == status
         return find_workload("recorded.toml")
 
     return record
@@ -85,6 +99,19 @@ def test_a_hangup_keeps_the_recording(record):
         signal.signal(signal.SIGHUP, previous)
 
 
+@pytest.mark.parametrize("names", [False, True])
+def test_prefixes_of_a_program(record, tmp_path, names):
+    """They are counted and kept apart. Their names leave the program only on request."""
+    found = record(SHOP, flags=["--names"] if names else [])
+    goods, log = found.prefixes
+    assert (goods.keys, goods.value_bytes) == (100, 5000)
+    assert (log.keys, log.value_bytes, list(log.mix)) == (60, 50, ["insert"])
+    assert found.runs_on == "lmdb"
+    assert ("secret" in (tmp_path / "recorded.toml").read_text()) == names
+    encoded = b64encode(b"/secret-").decode()
+    assert (encoded in (tmp_path / "samples").read_text()) == names
+
+
 def test_asyncio(record):
     """Concurrent writes keep their order."""
     assert record(ASYNCIO).mix == {"get": 50, "put": 49, "insert": 1}
@@ -102,7 +129,8 @@ def test_all_processes_of_a_shared_store(record, shared):
 def test_keys_that_end_with_their_lease(record):
     """They count as deletions, so that the store does not grow."""
     found = record(EXPIRY)
-    assert found.mix["delete"] == found.mix["insert"]
+    assert (found.batch_of("insert"), found.batch_of("delete")) == (1, 10)
+    assert found.mix["delete"] == found.mix["revoke"]
     assert found.mix["grant"] == found.mix["revoke"]
     assert found.leased == 1
 

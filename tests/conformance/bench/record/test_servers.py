@@ -20,7 +20,7 @@ from revstore.proto import rpc_pb2
 from revstore_bench import remote
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.operations import Generator
-from revstore_bench.record import glimpse, members, servers
+from revstore_bench.record import glimpse, servers
 from revstore_bench.record.estimate import estimate
 from revstore_bench.record.glimpse import Glimpse
 from revstore_bench.record.scrape import read_metrics
@@ -29,7 +29,7 @@ from revstore_bench.record.survey import survey
 from revstore_bench.servers import BenchCluster
 from revstore_bench.spread import mean
 from revstore_bench.subjects import parse_subject
-from revstore_bench.workload import Workload, find_workload
+from revstore_bench.workload import Workload
 from tests.support.bench import LMDB
 from tests.support.etcd import needs_etcd
 
@@ -61,32 +61,6 @@ def member(subject, tmp_path):
         member.put_all(map(generator(mix={"get": 1}).key, range(KEYS)), bytes(1000))
         member.request(remote.GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=3600))
         yield member
-
-
-@pytest.fixture
-def record(tmp_path, monkeypatch):
-    """Return a function that runs ``bench record``, with ``load`` instead of waiting."""
-
-    def record(url, load, *flags, connect_s=60):
-        clock = [0.0]
-
-        async def pause(seconds):
-            load()
-            clock[0] += 1e6
-
-        out = tmp_path / "out.toml"
-        with monkeypatch.context() as patch:
-            # The machine may be busy.
-            patch.setattr(members, "INTERVAL_S", 300)
-            patch.setattr(members, "POLL_TIMEOUT_S", 60)
-            patch.setattr(servers, "CONNECT_TIMEOUT_S", connect_s)
-            patch.setattr(members, "pause", pause)
-            patch.setattr(members, "monotonic", lambda: clock[0])
-            flags = flags if "--seconds" in flags else (*flags, "--seconds", "0.01")
-            assert main(["bench", "record", url, "--out", str(out), *flags]) == 0
-        return find_workload(str(out))
-
-    return record
 
 
 def generator(**fields):

@@ -1,10 +1,12 @@
 """A member describes its calls only for as long as a viewer records them."""
 
+import msgspec
 import pytest
 
 from revstore.activity.reports import GRACE_S
 from revstore.proto import rpc_pb2
 from revstore_features.activity import recording
+from revstore_member.api.recording.samples import MemberSamples
 from tests.support.programs import run_python
 
 PUT = rpc_pb2.PutRequest(key=b"secret-key", value=b"secret-value")
@@ -16,7 +18,7 @@ def put(member):
 
 
 def test_each_recorder_gets_each_call_once(member):
-    """Samples have no keys or values, and other viewers get none."""
+    """Samples have a key's prefix and no value, and other viewers get none."""
     for viewer in "a", "b":
         member.poll(viewer, records=True)
     member.poll("top")
@@ -25,7 +27,10 @@ def test_each_recorder_gets_each_call_once(member):
     for viewer in "a", "b":
         recorded = member.poll(viewer, records=True).recorded
         assert [sample["kind"] for sample in recorded["samples"]] == ["insert", "put"]
-        assert "secret" not in str(recorded)
+        samples = msgspec.convert(recorded, MemberSamples).samples
+        assert [sample.prefix for sample in samples] == [(b"secret-",)] * 2
+        assert "secret-key" not in str(samples)
+        assert "secret-value" not in str(samples)
         assert not member.poll(viewer, records=True).recorded["samples"]
     assert member.poll("top").recorded is None
 
