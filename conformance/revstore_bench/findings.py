@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from revstore_bench import likeness, verdict
@@ -13,6 +14,8 @@ from revstore_bench.sections import Section
 from revstore_bench.subjects import DURABLE
 from revstore_bench.tables import Row
 
+NUMBER = re.compile(r"\d+")
+
 
 def warnings(run: Run) -> Section:
     """Return what a reader must know before trusting any verdict."""
@@ -23,8 +26,7 @@ def warnings(run: Run) -> Section:
         for subject in dict.fromkeys(r.subject for r in run.results if _is_relaxed(r))
     ]
     lines += [f"{text}." for text in likeness.of_files(run)]
-    if "warning" in run.machine:
-        lines.append(_sentence(run.machine["warning"]))
+    lines += map(_sentence, _worst_of_each_kind(run.machine.get("warning", "")))
     if skipped := run.machine.get(verdict.NOT_MEASURED):
         lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
     if disturbed := run.machine.get(DISTURBED):
@@ -41,6 +43,17 @@ def _failures(run: Run) -> Iterator[str]:
             workloads.setdefault(key, []).append(result.comparison.name)
     for (subject, problem), names in workloads.items():
         yield f"{subject} failed during {verdict.join(names)}: {problem}"
+
+
+def _worst_of_each_kind(warnings: str) -> list[str]:
+    """Split the machines' warnings. Of those that differ in a number, keep the highest."""
+    kinds: dict[str, list[str]] = {}
+    for text in filter(None, warnings.split("; ")):
+        kinds.setdefault(NUMBER.sub("", text), []).append(text)
+    return [
+        max(texts, key=lambda text: list(map(int, NUMBER.findall(text))))
+        for texts in kinds.values()
+    ]
 
 
 def _sentence(text: str) -> str:

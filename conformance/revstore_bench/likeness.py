@@ -76,8 +76,12 @@ def _pair(name: str, first: object, second: object) -> str:
 
 def of_files(run: Run) -> Iterator[str]:
     """Yield a sentence for each thing to know about the files that were merged."""
+    named: set[str] = set()
     for (name, machine), (other_name, other) in combinations(run.machines.items(), 2):
-        if differences := of_machines(machine, other):
+        differences = of_machines(machine, other)
+        # One example of each property will do: the report lists every file's machine.
+        if properties := {text.partition(": ")[0] for text in differences} - named:
+            named |= properties
             yield (
                 f"{name} and {other_name} were not measured alike "
                 f"({'; '.join(differences)}), so compare figures only within a workload"

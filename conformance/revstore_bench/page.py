@@ -34,6 +34,8 @@ MACHINE_FACTS = {
     "revstore": "revstore {}",
     "measured": "{}",
 }
+SAFE_IN_URL = ' "(),/;='
+"""Escaping these too would almost double the size of the page."""
 DETAILS = "Open a workload for all its figures, each pair's outcome, and its stalls."
 PAIRS = "A lead is a factor over the other contender, with its 98% confidence interval."
 OVER_TIME = (
@@ -105,15 +107,13 @@ def _latencies(run: Run, colors: Colors) -> str:
 
 def _images(wanted: Iterable[plots.Plot], style: str = "wide") -> str:
     try:
-        images = [
-            (plot[0], quote(plots.to_svg(plot, is_for_page=True))) for plot in wanted
-        ]
+        images = [(plot[0], plots.to_svg(plot, is_for_page=True)) for plot in wanted]
     except UsageError as exc:  # The page is useful without them.
         return markup.caption(str(exc))
     return "".join(
         f"<figure class={style}><figcaption>{escape(title)}</figcaption>"
         f"<img alt='{escape(title)}' "
-        f"src='data:image/svg+xml,{image}'></figure>"
+        f"src='data:image/svg+xml,{quote(image, SAFE_IN_URL)}'></figure>"
         for title, image in images
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum
-from math import comb, inf
+from math import comb, inf, isclose
 
 import msgspec
 
@@ -57,6 +57,7 @@ def standings(results: Sequence[Result]) -> list[Standing]:
         if {pair.ahead.subject, pair.behind.subject} <= names
     ]
     places = _places(ranked, pairs)
+    pair_count = comb(len(results), 2)
     found = []
     for result in results:
         if result.problem:
@@ -65,7 +66,7 @@ def standings(results: Sequence[Result]) -> list[Standing]:
             found.append(Standing(result, Place.NOT_MEASURED))
         else:
             best = ranked[0]
-            ratio = _ratio(result, best, comb(len(results), 2))
+            ratio = None if result is best else _ratio(result, best, pair_count)
             place = places.get(result.subject, Place.UNRANKED)
             found.append(Standing(result, place, best, ratio))
     return found
@@ -94,7 +95,16 @@ def _places(ranked: Sequence[Result], pairs: Sequence[Pair]) -> dict[str, Place]
 
 
 def _ratio(result: Result, best: Result, pairs: int) -> Ratio | None:
-    lead = None if result is best else lead_over(best, result, pairs=pairs)
-    if lead and get_metric(best.comparison.decided_by).higher_is_better:
-        return Ratio(1 / lead.value, 1 / lead.high, 1 / lead.low if lead.low else inf)
-    return lead
+    """Divide the reported figures, so that a reader can check the ratio."""
+    metric = best.comparison.decided_by
+    ours, theirs = result.overall(metric), best.overall(metric)
+    lead = lead_over(best, result, pairs=pairs)
+    if not (ours and theirs and lead):
+        return None
+    low, high = lead.low, lead.high
+    if get_metric(metric).higher_is_better:
+        low, high = 1 / high, 1 / low if low else inf
+    value = ours / theirs
+    # The interval is that of a typical round, so it need not cover a maximum.
+    is_covered = low <= value <= high or isclose(low, value)
+    return Ratio(value, low, high) if is_covered else Ratio(value, 0.0, inf)

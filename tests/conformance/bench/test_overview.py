@@ -73,6 +73,29 @@ def test_a_ratio_is_that_of_the_figures_where_less_is_better():
     assert ["lower is better" in row[0] for row in table.table[1:]] == [1, 0, 0]
 
 
+def test_a_ratio_of_peaks_matches_the_peaks():
+    """The interval of the typical rounds would not contain it, and is left out."""
+    peak = replace(LOAD, decided_by="max_us")
+    _, worse = standings(compared(peak, {"a": [10.0] * 9, "b": [20.0] * 8 + [90.0]}))
+    assert (overview.headline(worse), overview.figure(worse)) == (
+        "9.00 x best",
+        "90 us",
+    )
+    assert worse.ratio.high == float("inf")
+
+
+def test_merged_files_repeat_no_warning():
+    """The worst noise is named, and one example of a difference."""
+    files = {
+        f"{noise}.parquet": {"processor": noise, "warning": f"speed varies by {noise}%"}
+        for noise in ("9", "33", "15")
+    }
+    joined = "; ".join(machine["warning"] for machine in files.values())
+    unlike, noisy = findings.warnings(Run({"warning": joined}, machines=files)).lines
+    assert "processor: 9 and 33" in unlike
+    assert noisy == "Speed varies by 33%."
+
+
 def test_neither_a_failure_nor_a_missing_sync_wins():
     """The survivor is not called the best either."""
     results = compared(LOAD, {"a": 100, "lax": 900, "broken": 800})
