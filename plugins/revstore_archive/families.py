@@ -1,23 +1,13 @@
-"""Decides which backups in an archive are of the same store. There is no I/O here.
+"""Decides which backups in an archive a restore may treat as one store's.
 
-A *timeline* is what one store has archived. If store A is lost, and B is restored from
-its timeline, B starts a new one. To the user, both are the same store: they form a
-*family*. A restore takes the newest timeline of a family. With several families, the
-user has to choose.
+Each store archives to a folder of its own, a *timeline*. Store A is lost, and B is
+restored from A's timeline, and starts a second one. To the user, A and B are the same
+store, so the next restore takes the newer timeline without asking. Such timelines form a
+*family*. If an unrelated store has archived to the same URL, there are two families, and
+the user has to choose.
 
-Each timeline records a family ID in its ``Origin``, and B copies A's. That ID decides,
-except in two cases:
-
-1. The archive is at revision 100, and an operator starts a member that has only 80 with
-   ``--force-new-cluster``. Its new timeline gets a new ID, and keeps the old one in
-   ``Origin.succeeds``. The operator has already chosen this data, so a restore need not
-   ask again: the timeline joins the old family.
-2. A store's timeline ends at revision 100. The store restarts before the archive's
-   volume is mounted, so it *misses* that timeline, and begins another. If the new one
-   begins at 100 or later, the two are one family. If it begins at 80, the store's disk
-   was outdated, and the new timeline is a family of its own.
-
-A ``Span`` is a section of a timeline, and a ``Tail`` is a timeline's last upload.
+Each timeline records a random ID, ``Origin.family``, and B has copied A's. Equal IDs
+normally mean one family; ``_families`` has the exceptions. There is no I/O here.
 """
 
 from __future__ import annotations
@@ -27,19 +17,23 @@ from revstore_archive.headers import Origin, SegmentHeader
 
 
 def families(spans: list[Span]) -> dict[str, str]:
-    """Return each timeline's family, as a string that is only good for comparing."""
+    """Return each timeline's family, as a string that is only good for comparing.
+
+    ``spans`` are the sections of all timelines, oldest first.
+    """
     return _families({span.timeline: span.last for span in spans if span.last})
 
 
 def families_of_tails(tails: list[Tail]) -> dict[str, str]:
-    """Like ``families``, for the end of each timeline."""
+    """Like ``families``, given only the last upload of each timeline."""
     return _families(dict(sorted((tail.timeline, tail.header) for tail in tails)))
 
 
 def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
-    """Return a warning if the old store kept writing after a restore of its archive.
+    """Return a warning if a family's newer timeline lacks writes of the older one.
 
-    ``origin`` is the restored store's, and ``parent_end`` the old store's last header.
+    B is restored from A's newest state, revision 100, but A still runs, and archives up
+    to 110. ``origin`` is B's, and ``parent_end`` is the header of A's last upload.
     """
     # A restore to an earlier moment leaves out the later writes on purpose.
     if (parent := origin.parent) is None or not parent.was_newest:
@@ -57,38 +51,57 @@ def later_writes(origin: Origin, parent_end: SegmentHeader) -> str:
 
 
 def _families(ends: dict[str, SegmentHeader]) -> dict[str, str]:
-    """Return each timeline's family. ``ends`` has their last headers, oldest first."""
-    # Say that B recorded the ID "b", but joins A's family by case 1 or 2. If C is then
-    # restored from B, it copies "b", and must join A's family too.
-    corrected: dict[str, str] = {}  # The family for each recorded ID.
+    """Return each timeline's family. ``ends`` has their last headers, oldest first.
+
+    In the comments, A is an earlier timeline that ends at revision 100, and B is the
+    one that is being placed.
+    """
     family_of: dict[str, str] = {}
+    # B may have recorded the ID "b", and yet join A's family below. A store that is
+    # restored from B copies "b", and must join A's family too.
+    family_of_id: dict[str, str] = {}
     for timeline, end in ends.items():
         origin = end.origin
-        family = corrected.setdefault(origin.family, origin.family)
         missed = [name for name in family_of if _has_missed(end, ends[name])]
-        if origin.succeeds:  # Case 1: --force-new-cluster.
-            family = corrected.get(origin.succeeds, origin.succeeds)
-        elif missed and _continues(end, ends[missed[-1]]):  # Case 2: mounted late.
+        if origin.succeeds:
+            # An operator has started a member that had only revision 80 with
+            # --force-new-cluster. B has a new ID, and keeps A's in ``succeeds``. The
+            # operator has chosen B's data already, so a restore need not ask again.
+            family = family_of_id.get(origin.succeeds, origin.succeeds)
+        elif not missed:
+            # The usual case: the recorded ID decides.
+            family = family_of_id.get(origin.family, origin.family)
+        elif _continues(end, ends[missed[-1]]):
+            # A's store started B only because it could not see A. B begins at revision
+            # 100 or later, so it carries A on, whatever ID it has.
             family = family_of[missed[-1]]
-        elif missed:  # Case 2, with a stale disk.
-            family_of[timeline] = timeline  # Equal to no other family.
+        else:
+            # The same, but the store's disk was outdated, and B begins at revision 80.
+            # Taking B would lose 81 to 100, so give it a family that no other has.
+            family_of[timeline] = timeline
             continue
-        family_of[timeline] = corrected[origin.family] = family
+        family_of[timeline] = family
+        family_of_id[origin.family] = family
     return family_of
 
 
 def _has_missed(later: SegmentHeader, earlier: SegmentHeader) -> bool:
-    """Return whether a store began a timeline without seeing its own earlier one."""
-    origin = later.origin
+    """Return whether a store began a timeline without seeing its own earlier one.
+
+    That happens if it restarts before the archive's volume is mounted, and so finds an
+    empty directory.
+    """
     # These are the random IDs of the members' logs, which a restart keeps.
     is_same_store = bool(later.store_ids & earlier.store_ids)
-    # ``seen`` is None if the archive looked empty when the timeline began. It is also
-    # None in a header that has no origin at all, which a revision of 0 shows.
-    has_origin = origin.revision != 0
-    return is_same_store and has_origin and origin.seen is None
+    # ``seen`` is where the archive ended when the timeline began. An old header has no
+    # origin, so its ``seen`` is None even if the archive had data.
+    has_origin = later.origin.revision != 0
+    archive_looked_empty = has_origin and later.origin.seen is None
+    return is_same_store and archive_looked_empty
 
 
 def _continues(later: SegmentHeader, earlier: SegmentHeader) -> bool:
     """Return whether a timeline began with all of an earlier one's revisions."""
-    origin = later.origin
-    return (origin.first_revision or origin.revision) >= earlier.end.revision
+    # Older headers lack ``first_revision``.
+    began_at = later.origin.first_revision or later.origin.revision
+    return began_at >= earlier.end.revision

@@ -77,7 +77,8 @@ class SpanStarter:
         """Write segment 0, and return it with the first base, which the caller uploads.
 
         ``previous`` is the last header of the store's previous span, if there is one.
-        ``origin`` says which older backup, if any, the store's data descends from.
+        ``origin`` says where the store's data came from, such as a restore of another
+        store's archive. Every segment's header repeats it.
         Returns None if another writer has started the span.
         """
         backup = self._choose_base(previous)
@@ -98,7 +99,8 @@ class SpanStarter:
 
     def _choose_base(self, previous: SegmentHeader | None) -> PendingBase:
         """Return the startup backup if it is still of use, or else a new one."""
-        # The backlog must have all entries after the base, and spans must not overlap.
+        # The startup backup is at entry 100, say. It is of no use if 101 has already
+        # been dropped from memory, or is in the previous span: spans must not overlap.
         archived_index = previous.end.index if previous else 0
         oldest_index = max(self._backlog.start_index, archived_index)
         if self._startup and self._startup.stream.position.index < oldest_index:
@@ -108,21 +110,18 @@ class SpanStarter:
     def _first_header(
         self, backup: PendingBase, origin: Origin, previous: SegmentHeader | None
     ) -> SegmentHeader:
+        """Return the header of segment 0, which ends at the base's position."""
         end = backup.stream.position
         elapsed_us = self._stopwatch.elapsed_us()
         steps: tuple[ClockStep, ...] = ()
-        if previous is not None:
+        if previous is None:
+            origin = self._origin_of_first_span(origin, backup)
+        else:
             # Each header lists the occasions on which the leader's clock was set back.
             # Keep that list, and add to it if that has happened since ``previous``.
             _, steps = order_times(previous, end.index, [backup.time_us], elapsed_us)
-        else:
-            is_first_state = backup is self._startup and self._feed.is_new
-            if is_first_state:
-                origin = _origin_of_new_store(origin, end.revision)
-            origin = replace(origin, first_revision=end.revision)
-        # A store is restored to revision 100, and is at 120 when its first base is
-        # opened. ``origin.revision`` is then 100, and ``first_revision`` is 120. If no
-        # restore is known, both are the base's.
+        # ``origin.revision`` is the last revision that the store did not write itself,
+        # such as the one that it was restored to. If that is unknown, take the base's.
         if not origin.revision:
             origin = replace(origin, revision=end.revision)
         header = SegmentHeader(
@@ -140,6 +139,32 @@ class SpanStarter:
         )
         return header.with_recoveries(self._feed.recoveries())
 
+    def _origin_of_first_span(self, origin: Origin, backup: PendingBase) -> Origin:
+        """Record where the store's archive begins, and if it can do without the base.
+
+        Store B is restored from A's revision 100, which is B's ``origin.parent``. B
+        uploads its writes 101 to 105, and is lost before its base is complete. Those
+        writes can still be restored: restore A's revision 100 again, and replay them on
+        that (``reader.py``). The same works for a store that began empty.
+
+        That is right only if the span begins with B's very first write. So a reader
+        does it only if we set the parent's ``is_start`` or ``jumped_to`` here.
+        """
+        revision = backup.stream.position.revision
+        origin = replace(origin, first_revision=revision)
+        precedes_all_writes = backup is self._startup and self._feed.is_new
+        if not precedes_all_writes:
+            return origin
+        parent = origin.parent
+        if parent and parent.revision == revision:
+            return replace(origin, parent=replace(parent, is_start=True))
+        # B's restore may have raised the revision from 100 to 1000, as etcd's
+        # --bump-revision does. A reader can repeat that, but it then also clears the
+        # NOSPACE alarms. An older release's restore kept them, so it cannot be repeated.
+        if parent and parent.drops_nospace:
+            parent = replace(parent, jumped_to=revision)
+        return replace(origin, revision=revision, parent=parent)
+
     def _check_conditional_writes(self, first: Tail) -> None:
         """Create segment 0 a second time, which the bucket must refuse."""
         archive = self._archive
@@ -149,25 +174,3 @@ class SpanStarter:
                 f"{archive.url} ignores conditional writes (If-None-Match), "
                 "so two members could overwrite each other; upgrade the server"
             )
-
-
-def _origin_of_new_store(origin: Origin, revision: int) -> Origin:
-    """Record that the first base has just the state that the store was created with.
-
-    A store is restored from this archive to revision 100, uploads its writes 101 to
-    105, and is lost before its base is complete. Those writes can still be restored:
-    repeat the restore to 100, and replay them on that (``reader.py``). The same works
-    for a store that began empty.
-
-    ``origin.parent`` describes that first state, and ``revision`` is the store's first.
-    A reader takes this route only if we set ``is_start`` or ``jumped_to`` here.
-    """
-    parent = origin.parent
-    if parent and parent.revision == revision:
-        return replace(origin, parent=replace(parent, is_start=True))
-    # The restore has raised the revision, say from 100 to 1000, and a reader must do
-    # the same. It can do so only together with clearing the NOSPACE alarms. So it
-    # cannot repeat an older release's restore, which kept them.
-    if parent and parent.drops_nospace:
-        parent = replace(parent, jumped_to=revision)
-    return replace(origin, revision=revision, parent=parent)

@@ -1,8 +1,14 @@
-"""The state that the archiver's threads share while their member is the writer.
+"""The progress of the leader's backup, shared by the three threads that work on it.
 
-The *writer* is the leader that uploads to a *span*: a series of numbered *segments* of
-log entries, with *base backups* to replay them on. Each field is assigned by one class
-only, and never by two threads at once, so the state has no lock of its own.
+They all write to one folder of the archive, a *span*:
+
+- ``SegmentUploader`` uploads the committed Raft entries, in numbered *segments*.
+- ``BaseUploader`` uploads full backups, the *bases*, on which a restore replays those.
+- ``Maintenance`` checks that the newest base and the segments after it can be read back.
+  It also merges small segments into larger files.
+
+Each field is assigned by one of these classes only, and never by two threads at once,
+so the state has no lock of its own.
 """
 
 from __future__ import annotations
@@ -20,11 +26,11 @@ from revstore_archive.times import now_us
 SIZES_MAX = 10_000
 """Bounds ``WriterState.sizes``, in case ``Maintenance`` does not drain it."""
 NO_HEAD = -1
-"""In place of the head's number, for a span that has no head yet."""
+"""The value of ``WriterState.head`` until the span has that object."""
 
 
 class PendingBase(NamedTuple):
-    """A backup that has been opened, to be uploaded as a base backup."""
+    """A snapshot of the store that is open, and waits to be uploaded as a base."""
 
     stream: BackupStream
     time_us: int
@@ -37,19 +43,22 @@ def open_base(feed: Feed) -> PendingBase:
 
 @dataclass(eq=False)
 class WriterState:
-    """Lasts from the member's first look at the span until it stops writing there.
+    """Made when a leader has found or started its span, and dropped when it stops there.
 
-    Threads compare it by identity, to notice that their work has become obsolete.
+    A leader is deposed during the upload of a base, and is later elected again. It then
+    has a new ``WriterState``. So a thread knows that its work is obsolete if the object
+    that it began with is no longer the current one.
     """
 
     # Written by ``SegmentUploader``.
     tail: Tail
     """The span's last segment."""
     head: int = NO_HEAD
-    """The number of a recent segment, as stored in the span's ``head`` object.
+    """The segment number in the span's ``head`` object, which trails the tail's.
 
-    Only segments below it may be merged and deleted. ``SegmentUploader._write`` relies
-    on that to notice that another leader has used a segment's number before.
+    ``Maintenance`` merges only the segments below it. Merging deletes segment 8, say, so
+    a deposed leader could upload an 8 again without a conflict. It notices its mistake
+    because the head is past 8 (``SegmentUploader._write``).
     """
     sizes: deque[tuple[int, int]] = field(
         default_factory=lambda: deque(maxlen=SIZES_MAX)
@@ -70,15 +79,15 @@ class WriterState:
 
     # Written by ``Maintenance``.
     unchecked_since_us: int | None = None
-    """The Unix time since which the span is not known to be restorable.
+    """The Unix time since which the span is not known to be restorable, or None.
 
-    None if the last check of the base and its segments (``chain.py``) has passed.
-    Otherwise, the lag metric counts from this time, and a shutdown waits for a check.
-    ``SegmentUploader`` passes the first value to the constructor: usually the time of
-    the member's election.
+    A member is elected at 10:00, so this starts as 10:00. Once ``Maintenance`` has read
+    the base and its segments back, it is None. It is set again if a later check fails,
+    or cannot run. While it is set, the archive's lag metric counts from this time or an
+    earlier one, and a shutdown waits for a check.
     """
     broken_base: BaseHeader | None = None
-    """A base for which that check has failed. ``BaseUploader`` then takes a new one."""
+    """A base whose check has failed. ``BaseUploader`` then takes a new one."""
     is_overtaken: bool = False
     """True if another member has continued the span, so this one must stop."""
 

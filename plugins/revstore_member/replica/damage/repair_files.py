@@ -1,20 +1,24 @@
-"""The data directory as a repair sees it: its notes, its space, and moving its files.
+"""Moves a damaged member's files out of the way, so that it can take a peer's data.
 
-A repair replaces a member's damaged files with a peer's data. It first *sets them
-aside*: it moves them to the subdirectory ``damaged``, which is called ``damaged.tmp``
-until the move is complete. The next repair deletes them, and so does a snapshot that
-needs their space (``make_room``). A *note* is a small file at the top of the directory,
-which stays readable when the log and the backend are not (``layout``).
+In etcd, an operator would move the ``member`` directory away by hand. Here a repair does
+that, and must survive a crash at any step. It *sets the files aside*:
 
-The log and the backend each have a directory, by default in the subdirectory
-``member``. Any of these three directories may be on another file system, from which
-files cannot be renamed into ``damaged``. Its files then go to its own subdirectory
-``.damaged``, and ``damaged`` has a link to that.
+    revstore.json      ->  damaged/revstore.json
+    member/wal/        ->  damaged/member/wal/
+    member/<backend>/  ->  damaged/member/<backend>/
+
+``revstore.json``, the *manifest*, marks the directory as having a member. Until the move
+is complete, ``damaged`` is called ``damaged.tmp``.
+
+``RepairFiles`` also measures the disk's space, and reads and writes *notes*: small files
+at the top of the data directory, such as ``cluster.json`` with the peers' URLs. They stay
+readable when the log and the backend are not. ``layout`` lists them.
 
 Invariants:
 
 1. Files are only renamed, so setting them aside needs no space and loses nothing.
-2. Only the files of the last repair are kept.
+2. Only the files of the last repair are kept, and only until a snapshot needs their
+   space (``make_room``).
 3. After a crash at any step, the log is either in place, or ``is_set_aside`` holds and
    ``set_aside`` can be called again to finish.
 """
@@ -56,11 +60,13 @@ LOG = logs.get(__name__)
 GROWTH = 1.5
 """While a backend is being filled, it needs this multiple of its final size."""
 MOVING = f"{DAMAGED}.tmp"
+"""The name of ``damaged`` until all files have arrived in it."""
 ELSEWHERE = ".damaged"
+"""Takes the files that are on another disk than ``damaged``; see ``_make_target``."""
 
 
 class RepairFiles:
-    """``files.Files`` on a real disk; that protocol describes the methods.
+    """A data directory on a real disk. The protocol ``Files`` describes the methods.
 
     ``backend`` names the backend's subdirectory. Omit it only to read or write notes.
     """
@@ -73,7 +79,9 @@ class RepairFiles:
         self.backend_path = self._member / backend
         self._wal_path = wal_dir or self._member / "wal"
         self._places = self._member, self.backend_path, self._wal_path
-        """The directories of the snapshot, the backend and the log, as in ``Sizes``."""
+        """The directories of a received snapshot, of the backend and of the log. Each
+        may be on a disk of its own.
+        """
 
     @classmethod
     def of(cls, settings: MemberSettings) -> RepairFiles:
@@ -111,7 +119,7 @@ class RepairFiles:
         )
 
     def missing_bytes(self, needs: Sizes, *, keep_damaged: bool) -> int:
-        # All three are by device, since the parts may be on different disks.
+        # Count by device: free space on the log's disk is of no use to the backend.
         deletable = Counter[int]() if keep_damaged else _usage(self._path / DAMAGED)
         needed = Counter[int]()
         free = {}
@@ -135,8 +143,8 @@ class RepairFiles:
     def set_aside(self, *, keep_log: bool) -> None:
         """Move the files. Raises: LockedError if the directory is in use.
 
-        With ``keep_log``, only the backend moves, and the directory's lock is not taken
-        here. The caller must have the log open, and so already holds that lock.
+        ``keep_log`` is for a member whose log is intact, and moves only the backend.
+        The caller must then have the log open, and so already holds the directory's lock.
         """
         with self._errors("set the files aside"):
             if keep_log:
@@ -160,39 +168,50 @@ class RepairFiles:
     def _move_all(self) -> None:
         """Move the whole member. Each step can be repeated after a crash."""
         data_dir = self._path
-        member = self._member
         moving = data_dir / MOVING
         if not moving.is_dir():
             if is_set_aside(data_dir):
                 return  # An earlier call has finished the move.
             self.drop_damaged()
             make_durable(moving)
-        # The manifest goes first, so that no start takes what remains for a whole member.
-        # The other three files say that the old data is open, suspect or outdated. They
-        # must not apply to the new data.
+        # The manifest goes first. Otherwise, a crash could leave it with half of the
+        # log's files, and the directory would still look like a whole member. The other
+        # three files say that the old data is open, may be damaged, or has lost entries.
+        # They must not apply to the new data.
         names = (MANIFEST, open_marker.NAME, layout.SUSPECT, layout.OUTDATED)
         _move(data_dir, [data_dir / name for name in names], moving)
-        make_durable(member)
-        _make_target(member, moving / MEMBER)
-        parts = {self.backend_path.name: self.backend_path, "wal": self._wal_path}
-        places = {path.resolve() for path in parts.values()}
-        # With --wal-dir, ``member`` may still have an unused "wal". Rename it, because
-        # the real log moves to that name in ``damaged``.
-        if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
-            (member / "wal").rename(member / "wal.unused")
-        # Next goes everything in ``member`` but the backend and the log. That includes
-        # the spare copy of the manifest, which must not outlast the data either.
-        others = [
-            path for path in list_contents(member) if path.resolve() not in places
-        ]
-        _move(member, others, moving / MEMBER)
-        for name, path in parts.items():
-            _move_contents(path, moving / MEMBER / name)
-        for path in (self.backend_path, member / "wal", member):
-            with suppress(OSError):  # Links and mount points stay, for the new files.
-                path.rmdir()
+        self._move_member_directory(moving / MEMBER)
         moving.rename(data_dir / DAMAGED)
         sync_directory(data_dir)
+
+    def _move_member_directory(self, target: Path) -> None:
+        """Move the contents of ``member`` to ``target``, and the log wherever it is.
+
+        ``member``, the backend's directory and the log's may each be a mount point or a
+        link. So this moves their contents, and not the directories themselves.
+        """
+        member = self._member
+        make_durable(member)
+        _make_target(member, target)
+        by_name = {self.backend_path.name: self.backend_path, "wal": self._wal_path}
+        backend_and_log = {path.resolve() for path in by_name.values()}
+        # With --wal-dir, ``member`` may still have an unused "wal". Rename it, because
+        # the real log moves to that name in ``target``.
+        wal = member / "wal"
+        if os.path.lexists(wal) and wal.resolve() not in backend_and_log:
+            wal.rename(member / "wal.unused")
+        # These include the spare copy of the manifest, so they go before the data too.
+        others = [
+            path
+            for path in list_contents(member)
+            if path.resolve() not in backend_and_log
+        ]
+        _move(member, others, target)
+        for name, path in by_name.items():
+            _move_contents(path, target / name)
+        for path in (self.backend_path, wal, member):
+            with suppress(OSError):  # Links and mount points stay, for the new files.
+                path.rmdir()
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
@@ -205,9 +224,10 @@ class RepairFiles:
 def make_room(files: Files, is_received: bool) -> None:
     """Delete the files that a repair has set aside, if the new data needs their space.
 
-    The inbox calls this before it receives a snapshot, and with ``is_received`` before
-    it installs the snapshot. So the disk never needs room for the old files, the
-    snapshot and the new backend all at once.
+    A repair has set 4 GB aside. The peer's snapshot takes another 4 GB, and the backend
+    that is filled from it up to 6 GB (``GROWTH``). The disk need not hold all 14 GB. So
+    this is called before a snapshot is received, to check that it fits, and again with
+    ``is_received``, to check that the backend does.
     """
     if not (sizes := files.sizes()).damaged:
         return
@@ -306,7 +326,9 @@ def _move_contents(source: Path, target: Path) -> None:
 def _make_target(source: Path, target: Path) -> None:
     """Create ``target`` so that the files in ``source`` can be renamed into it.
 
-    It is a directory if both are on one mount, and else a link to ``source/.damaged``.
+    Normally, it is a directory. But with ``--wal-dir=/ssd/wal`` on a disk of its own,
+    the log cannot be renamed into ``damaged``. It then goes to ``/ssd/wal/.damaged``, and
+    ``target`` is a link to that.
     """
     if target.is_dir():
         return
