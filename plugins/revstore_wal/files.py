@@ -14,6 +14,7 @@ from typing import Protocol, runtime_checkable
 
 from revstore.interfaces.backend_tools import DirectoryLock
 from revstore.interfaces.plugin_tools import (
+    WITNESS_NAME,
     overwrite_in_place,
     remove_file,
     reserve,
@@ -21,6 +22,7 @@ from revstore.interfaces.plugin_tools import (
     sync_file,
 )
 
+BLOCK_BYTES = 4096
 MOUNTS = Path("/proc/self/mountinfo")
 IN_PLACE_FILE_SYSTEMS = (b"ext4", b"xfs")
 """Zeros help only where blocks are overwritten in place. With copy-on-write, they would
@@ -105,7 +107,12 @@ class OsFiles:
         flags = os.O_RDWR | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
-        return os.open(path, flags, 0o600)
+        handle = os.open(path, flags, 0o600)
+        if create and path.name == WITNESS_NAME:
+            # btrfs keeps a smaller file in its metadata, where each write takes space.
+            with suppress(OSError):
+                reserve(handle, BLOCK_BYTES)
+        return handle
 
     def close(self, handle: int) -> None:
         os.close(handle)

@@ -16,7 +16,7 @@ SYSFS = Path("/sys/fs/btrfs")
 
 # From linux/btrfs.h and linux/fs.h.
 _FS_INFO, _FS_INFO_BYTES = 0x8400941F, 1024
-_START_SYNC = 0x80089418
+_SYNC = 0x9408
 _GET_FLAGS, _SET_FLAGS = 0x80086601, 0x40086602
 _NO_COPY_ON_WRITE = 0x00800000
 
@@ -41,9 +41,10 @@ def uncommitted_bytes(uuid: str) -> int:
     return 0
 
 
-def start_commit(path: Path) -> None:
+def commit(path: Path) -> None:
     """Make the space of deleted files available, which otherwise takes up to 30 s."""
-    _request(path, _START_SYNC, bytes(8))
+    # The request that only starts a commit can itself wait for those 30 s.
+    _request(path, _SYNC, bytes(8))
 
 
 def overwrite_in_place(directory: Path) -> None:

@@ -38,7 +38,7 @@ def typed_error(error: ApiError, limits: object = None) -> ApiError:
         limit = getattr(limits, advice.split()[-1], None)
         advice += " on the server" if limit is None else f" (currently {limit})"
         if error == errors.NO_SPACE and limit is None:
-            advice += "; then disarm its alarm"
+            advice += ", or free up its disk; on etcd, then disarm its alarm"
     typed = error_type(error.code, error.message, advice)
     if error_type is errors.DiskFullError:
         # Programs recognize a full disk by the cause, as after a write that has failed.

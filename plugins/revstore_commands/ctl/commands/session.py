@@ -51,8 +51,8 @@ HINTS = {
     errors.NO_LEADER.message: f"a majority of members must be reachable; {_SEE_HEALTH}",
     errors.TIMEOUT.message: f"the request was not committed in time; {_SEE_HEALTH}",
     errors.NO_SPACE.message: (
-        "delete keys, compact and defragment, then run 'revstore ctl alarm "
-        "disarm'; or raise --quota-backend-bytes on the servers"
+        "delete keys and compact, or raise --quota-backend-bytes or free up the disk "
+        "on the servers; if the alarm stays, run 'revstore ctl alarm disarm'"
     ),
     errors.COMPACTED.message: "use a newer revision; older ones were compacted",
     errors.FUTURE_REV.message: "the revision does not exist yet",

@@ -8,8 +8,8 @@ The reserve on the backend's volume depends on how the engine frees space:
     the same, copied on write      its data, up to 128 MiB     no
     merges its files               3 x its data, up to 1 GiB   no
 
-The log keeps a quarter of a segment. In a cluster, both also keep room for the writes
-that other members accept before they learn of the alarm.
+The log keeps a quarter of a segment. In a cluster, each volume also keeps room for the
+writes that other members accept before they learn of the alarm.
 """
 
 from __future__ import annotations
@@ -67,7 +67,9 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
     def room_bytes(self) -> float:
         """Return the bytes of writes, unflushed ones included, that leave the reserve."""
         log_reserve = LOG_RESERVE_SHARE * self.segment_bytes or FULL_BYTES
-        in_log = self.log_capacity_bytes() - log_reserve - self._in_flight_bytes()
+        if not self.usage.is_one_volume:
+            log_reserve += self._in_flight_bytes()
+        in_log = self.log_capacity_bytes() - log_reserve
         # The unflushed writes are in the log already.
         in_log += self.unflushed_bytes
         return min(in_log, self.backend_room_bytes() - self.unapplied_bytes)
@@ -90,7 +92,7 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
 
     def fits_copy(self, size_bytes: int) -> bool:
         """Return whether a copy of this size leaves room for the writes beside it."""
-        free = self.usage.backend_free_bytes - self._log_claim_bytes()
+        free = self._backend_free_bytes() - self._log_claim_bytes()
         return room_for_copy(size_bytes) <= free
 
     def missing_for_refill(self, rows_bytes: int) -> float:

@@ -28,11 +28,13 @@ VOTES_SHARE = 1 / 16
 """The end of the log's last segment is kept for votes."""
 COMPRESSION_MAX = 256
 """A snapshot's rows are at most this many times its size."""
+LOGGED_TYPES = MessageType.APP, MessageType.PROP
+"""A leader logs the proposals that its followers forward."""
 REMEDY = "free up space on this member's volume, or enlarge it"
 
 
 class EntryIntake:
-    """Drops the leader's entries while the log has no room for them."""
+    """Drops other members' entries while the log has no room for them."""
 
     def __init__(self, reserve: Reserve) -> None:
         self._reserve = reserve
@@ -43,21 +45,22 @@ class EntryIntake:
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message."""
-        if message.type is not MessageType.APP or not message.entries:
+        if message.type not in LOGGED_TYPES or not message.entries:
             return True
         if self._budget is not self._reserve.budget:
             self._budget = self._reserve.budget
             self._admitted_bytes = 0
         budget = self._budget
         is_in_reserve = self._reserve.room_bytes < budget.unflushed_bytes
-        if is_in_reserve and budget.unapplied_bytes > UNAPPLIED_BYTES_MAX:
+        is_ahead = budget.unapplied_bytes > UNAPPLIED_BYTES_MAX
+        if message.type is MessageType.APP and is_in_reserve and is_ahead:
             return False
         size = self._admitted_bytes + sum(len(entry.data) for entry in message.entries)
         fits = size <= budget.log_capacity_bytes() - VOTES_SHARE * budget.segment_bytes
         if fits:
             self._admitted_bytes = size
         elif not self._has_warned:
-            LOG.warn(f"the log has no room for the leader's entries; {REMEDY}")
+            LOG.warn(f"the log has no room for more entries; {REMEDY}")
         self._has_warned = not fits
         return fits
 

@@ -26,6 +26,7 @@ LOG = logs.get(__name__)
 
 MARKER_BYTES = 1 << 20
 """While room is short, a flush and a snapshot marker follow this many logged bytes."""
+SETTLE_BYTES = 8 << 20
 SETTLE_INTERVAL_S = 1.0
 MERGE_RETRY_S = 10.0
 
@@ -61,6 +62,8 @@ class Relief:
         self._is_reachable = is_reachable
         self._marked_bytes = -inf
         """``LogAppender.bytes`` when the last marker was requested."""
+        self._is_settling = False
+        self._settled_bytes = 0
         self._settle_at = 0.0
         self._merged_revision = 0
         self._merge_at = 0.0
@@ -106,9 +109,18 @@ class Relief:
 
     def _settle(self, now: float) -> None:
         volumes = self._volumes
-        if volumes is not None and volumes.frees_late and now >= self._settle_at:
-            self._settle_at = inf
+        if volumes is None or not volumes.frees_late or self._is_settling:
+            return
+        # Settling syncs other programs' files too, so it needs a reason.
+        has_logged = self._log_appender.bytes >= self._settled_bytes + SETTLE_BYTES
+        is_nearly_full = (
+            self._reserve.room_bytes < SETTLE_BYTES or self._alarm.is_raised
+        )
+        if has_logged or (is_nearly_full and now >= self._settle_at):
+            self._is_settling = True
+            self._settled_bytes = self._log_appender.bytes
             self._shell.run_in_thread(volumes.settle, self._on_settled)
 
     def _on_settled(self, _: object) -> None:
+        self._is_settling = False
         self._settle_at = self._shell.clock.now() + SETTLE_INTERVAL_S

@@ -79,9 +79,7 @@ class Reserve:
         """Return the last budget with the free space as it is now. Thread-safe."""
         if self._volumes is None:
             return self.budget
-        # An engine that merges overwrites no file, and its next file needs new space.
-        merges = self.budget.engine.defers_deletes
-        usage = self._volumes.measure(examines_files=not merges)
+        usage = self._volumes.measure()
         if not self._wal.capabilities.persistent:
             usage = replace(usage, log_free_bytes=inf)
         return replace(self.budget, usage=usage)

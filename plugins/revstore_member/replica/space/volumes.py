@@ -12,12 +12,10 @@ from pathlib import Path
 
 import msgspec
 
-from revstore.common import btrfs
+from revstore.common import btrfs, disk_space
 
 PLENTY_BYTES = 8 << 30
 """With this much free space, the backend's files are not worth examining."""
-DATA_FILE_BYTES_MIN = 1 << 20
-"""Smaller files are left alone: closing an engine's lock file would drop its locks."""
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,27 +39,21 @@ class Volumes:
         self._backend = _Volume(backend)
         self._log = _Volume(log)
 
-    def measure(self, *, examines_files: bool) -> Usage:
-        """Return the usage now. A volume that cannot be measured counts as unlimited.
-
-        The facts about the backend's files need ``examines_files``.
-        """
+    def measure(self) -> Usage:
+        """Return the usage now. A volume that cannot be measured counts as unlimited."""
         is_one_volume = self._backend.identity == self._log.identity
         free, capacity = self._backend.measure()
         log_free, log_capacity = (
             (free, capacity) if is_one_volume else self._log.measure()
         )
-        files = {}
-        if examines_files and free < PLENTY_BYTES:
-            files = self._backend.list_data_files()
-        is_btrfs = self._backend.btrfs_uuid is not None
+        is_scarce = free < PLENTY_BYTES
         return Usage(
             backend_free_bytes=free,
             log_free_bytes=log_free,
             capacity_bytes=min(capacity, log_capacity),
             is_one_volume=is_one_volume,
-            preallocated_bytes=sum(map(_preallocated_bytes, files.values())),
-            copies_on_write=is_btrfs and any(map(btrfs.is_copied_on_write, files)),
+            preallocated_bytes=self._backend.preallocated_bytes() if is_scarce else 0,
+            copies_on_write=is_scarce and self._backend.copies_on_write(),
         )
 
     @property
@@ -70,10 +62,10 @@ class Volumes:
         return bool(self._backend.btrfs_uuid or self._log.btrfs_uuid)
 
     def settle(self) -> None:
-        """Make the space of deleted files available soon. This may wait for the disk."""
+        """Make the space of deleted files available. This waits for the disk."""
         for volume in (self._backend, self._log):
             if volume.btrfs_uuid is not None:
-                btrfs.start_commit(volume.directory)
+                btrfs.commit(volume.directory)
 
 
 def free_bytes(path: Path) -> float:
@@ -103,22 +95,17 @@ class _Volume:
             free = max(free - btrfs.uncommitted_bytes(self.btrfs_uuid), 0)
         return free, status.f_blocks * status.f_frsize
 
-    def list_data_files(self) -> dict[Path, os.stat_result]:
-        files = {}
-        # An engine may delete a file meanwhile. The next measurement then lists all.
-        with suppress(OSError), os.scandir(self.directory) as entries:
-            for entry in entries:
-                status = entry.stat()
-                if entry.is_file() and status.st_size >= DATA_FILE_BYTES_MIN:
-                    files[Path(entry.path)] = status
-        return files
+    def preallocated_bytes(self) -> int:
+        return disk_space.preallocated_bytes(self.directory)
+
+    def copies_on_write(self) -> bool:
+        if self.btrfs_uuid is None:
+            return False
+        files = disk_space.list_large_files(self.directory)
+        return any(btrfs.is_copied_on_write(Path(file)) for file in files)
 
 
 def _device(path: Path) -> int | None:
     with suppress(OSError):
         return path.stat().st_dev
     return None
-
-
-def _preallocated_bytes(status: os.stat_result) -> int:
-    return max(status.st_blocks * 512 - status.st_size, 0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
+import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -15,7 +15,8 @@ import pytest
 import revstore
 from revstore.errors import DiskFullError, PoisonedError, RevstoreError, StorageError
 from revstore_member.replica.space.reserve import Reserve
-from tests.support.faults.tmpfs import mount_tmpfs
+from revstore_member.replica.space.volumes import Volumes
+from tests.support.faults.volumes import FILE_SYSTEMS, small_volume
 
 pytestmark = pytest.mark.slow
 
@@ -32,12 +33,9 @@ PUTS_MAX = 20_000
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     """A 24 MiB file system, with 4 MiB of ballast that a test can delete."""
-    mount = tmp_path / "disk"
-    if not mount_tmpfs(mount, 24):
-        pytest.skip("not permitted to mount a file system")
-    (mount / "ballast").write_bytes(bytes(4 << 20))
-    yield mount
-    subprocess.run(["umount", "-l", str(mount)], check=True)
+    with small_volume(tmp_path / "disk", "tmpfs", 24) as mount:
+        (mount / "ballast").write_bytes(bytes(4 << 20))
+        yield mount
 
 
 def error_from(call: Callable[[], object]) -> RevstoreError | None:
@@ -176,3 +174,54 @@ def test_shared_store_recovers(disk):
         assert owner.put("news", "").revision > revision
         assert other.get("kept") is not None
         assert next(watcher).key == b"news"
+
+
+def fill_with_new_keys(store, numbers):
+    """Return how many keys fitted."""
+    for written in range(0, len(numbers), 5):
+        batch = numbers[written : written + 5]
+        try:
+            store.put_many({f"{number:05}": os.urandom(100_000) for number in batch})
+        except DiskFullError:
+            return written
+    pytest.fail("the disk has not filled")
+
+
+@pytest.mark.sample("btrfs-True", "btrfs-False")
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_scattered_deletions_never_fill_the_disk(
+    tmp_path, monkeypatch, file_system, is_old
+):
+    """On btrfs, an old store's file is copied on write, so its free pages are no room."""
+    if is_old:
+        monkeypatch.setattr("revstore_lmdb.backend.overwrite_in_place", lambda _: None)
+    with (
+        small_volume(tmp_path / "disk", file_system, 80) as disk,
+        revstore.open(disk / "data", wal_options=LOG) as store,
+    ):
+        first = fill_with_new_keys(store, range(1000))
+        assert first > 300
+        for start in range(0, first, 100):
+            numbers = range(start, start + 100, 2)
+            store.txn([], [revstore.Delete(f"{number:05}") for number in numbers])
+            store.compact(physical=True)
+        second = fill_with_new_keys(store, range(1000, 2000))
+        assert second > first / 4 or (is_old and file_system == "btrfs")
+        store.delete("00001")
+        store.compact(physical=True)
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_free_space_is_what_a_file_could_take(tmp_path, file_system):
+    """XFS counts a growing file's preallocation as used; btrfs counts new data late."""
+    with small_volume(tmp_path / "disk", file_system, 100) as disk:
+        (disk / "backend").mkdir()
+        volumes = Volumes(disk / "backend", disk)
+        with (disk / "backend" / "data").open("wb", buffering=0) as file:
+            for _ in range(36):
+                file.write(bytes(1 << 20))
+                os.fsync(file.fileno())
+            usage = volumes.measure()
+        free_bytes = usage.backend_free_bytes + usage.preallocated_bytes
+        assert free_bytes / 2**20 == pytest.approx(100 - 36, abs=2)

@@ -14,8 +14,8 @@ const POLL_MS = 1000;
 const NO_METRICS = "No member serves these metrics on its client URL";
 const ALARMS = {
   NOSPACE:
-    "Writes are rejected. See Space for what fills the store; then compact, " +
-    "defragment and run 'revstore ctl alarm disarm'.",
+    "Writes are rejected. See Space for what fills the store; then compact. " +
+    "If the alarm stays, run 'revstore ctl alarm disarm'.",
   CORRUPT: "The member's data differs from that of the others, or is damaged.",
 };
 
