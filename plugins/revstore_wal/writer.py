@@ -178,6 +178,8 @@ class SegmentWriter:
             options.zero_bytes, segment_bytes, native.perf_counter
         )
         self._prepared_handle: int | None = None
+        self._next_bytes = 0
+        """The next segment's size, from before it is allocated until it is in use."""
         self._prepare_threshold = segment_bytes // 2
         self._witness_handle: int | None = None
         """None until ``begin``."""
@@ -314,6 +316,7 @@ class SegmentWriter:
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
         path, size = self._directory / segment.name, self._segment_bytes
+        self._next_bytes = size
         prepared = self._take_prepared()
         handle = create_segment(self._files, path, preamble, size, prepared)
         previous_handle, self._handle = self._handle, handle
@@ -323,6 +326,7 @@ class SegmentWriter:
         self._zeros.start_segment()
         self.segment = segment
         self.offset = self.synced = len(preamble)
+        self._next_bytes = 0
         self._sync_witness()
 
     def _take_prepared(self) -> int | None:
@@ -347,8 +351,7 @@ class SegmentWriter:
 
     def spare_bytes(self) -> int:
         """Return the preallocated space after the records. Any thread may ask."""
-        prepared = 0 if self._prepared_handle is None else self._segment_bytes
-        return max(self._segment_bytes - self.offset, 0) + prepared
+        return self._next_bytes + max(self._segment_bytes - self.offset, 0)
 
     def needs_next_segment(self) -> bool:
         if self._prepared_handle is not None or self.offset == self._opened_at:
@@ -368,10 +371,16 @@ class SegmentWriter:
 
     def prepare(self) -> None:
         """Create the next segment in advance, so that ``cut`` is fast."""
-        if self._prepared_handle is None:
+        if self._prepared_handle is not None:
+            return
+        self._next_bytes = self._segment_bytes
+        try:
             self._prepared_handle = preallocate_segment(
                 self._files, self._directory, self._segment_bytes
             )
+        except OSError:
+            self._next_bytes = 0
+            raise
 
     def close(self) -> None:
         """Close the files without writing."""

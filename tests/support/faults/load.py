@@ -71,6 +71,8 @@ class Load:
         self.counts: Counter[str] = Counter()
         self.failures: Counter[str] = Counter()
         self.unexpected: list[str] = []
+        self.rejections = set(REJECTED)
+        """The messages of the errors with which a request has had no effect."""
         self.watchers = [Watcher(self, number) for number in range(3)]
         self.stopping = False
         self._clients = [Client(self, number) for number in range(8)]
@@ -128,7 +130,7 @@ class Load:
         """Record a failure, noting whether it was expected (invariant 3)."""
         text = f"{method}: {error.code} {error.message}"
         self.failures[text[:100]] += 1
-        if error.code not in EXPECTED_CODES and error.message not in REJECTED:
+        if error.code not in EXPECTED_CODES and error.message not in self.rejections:
             self.unexpected.append(text)
 
 
@@ -160,7 +162,7 @@ class Client:
             response = await channel.unary(KV + method, request, timeout_s=TIMEOUT_S)
         except ApiError as error:
             load.record_failure(error, method)
-            if not isinstance(error, NotSent) and error.message not in REJECTED:
+            if not isinstance(error, NotSent) and error.message not in load.rejections:
                 load.counts["unknown"] += 1
                 if operation.writes():
                     load.operations.append(operation)

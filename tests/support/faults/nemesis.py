@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 
+from revstore import errors
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.faults.load import Load
 from tests.support.faults.namespaces import Network
@@ -137,18 +138,31 @@ class Nemesis:
         await self.load.wait_for_successes(60)
 
     async def full_disk(self) -> None:
-        """Fill a follower's disk until it stops, then free space and restart it."""
+        """Fill a follower's disk until it raises its alarm, then free the space."""
         member = await self.follower()
+        self.load.rejections.add(errors.NO_SPACE.message)
         filler = member.data_dir / "filler"
         with filler.open("wb") as file:
             free = shutil.disk_usage(member.data_dir).free
             os.posix_fallocate(file.fileno(), 0, max(free - 64 * 1024, 4096))
+        others = [each for each in self.cluster.running() if each is not member]
+
+        async def has_alarm() -> bool:
+            listed = asyncio.to_thread(self.cluster.ctl, "alarm", "list", on=others)
+            return "NOSPACE" in await listed
+
         async with asyncio.timeout(60):
-            while member.returncode is None:
-                await self.load.wait_for_successes(20)
-        assert member.returncode == 1, member.run_log_text[-2000:]
+            while member.returncode is None and not await has_alarm():
+                await self.load.poll()
+        await self.load.wait_for_attempts(50)
         filler.unlink()
-        await self.restart(member)
+        async with asyncio.timeout(120):
+            while member.returncode is not None or await has_alarm():
+                if member.returncode is not None:
+                    # The disk has filled in the middle of a flush.
+                    assert member.returncode == 1, member.run_log_text[-2000:]
+                    await self.restart(member)
+        await self.load.wait_for_successes(60)
 
     async def transfer_leadership(self) -> None:
         """Transfer leadership a few times."""

@@ -100,7 +100,7 @@ def test_slow_disk(tmp_path: Path, long_run: bool) -> None:
 
 
 def test_full_disk(tmp_path: Path, long_run: bool) -> None:
-    """A member with a full disk stops safely, and recovers once space is freed."""
+    """A member with a full disk stops the writes, and recovers once space is freed."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
             if not mount_tmpfs(member.data_dir, 160):

@@ -1,11 +1,14 @@
 """Properties of the reserve's arithmetic, over random states of a member."""
 
+from contextlib import closing
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 
 from revstore.interfaces.backend import BackendStats
+from revstore.plugin.manager import PluginManager
+from revstore.types import Entry
 from revstore_lmdb.declarations import CAPABILITIES as LMDB
 from revstore_member.replica.space.budget import Budget
 from revstore_member.replica.space.volumes import Usage
@@ -63,3 +66,17 @@ def test_free_space_never_lessens_the_room(engine):
             log_free_bytes=2 * usage.log_free_bytes,
         )
         assert replace(budget, usage=more).room_bytes() >= budget.room_bytes(), budget
+
+
+def test_log_reports_the_space_that_it_holds(tmp_path):
+    """That is the rest of its segment, and the next one once it is prepared."""
+    options = {"segment_bytes": 100_000}
+    log = PluginManager().make_wal("segment", tmp_path, b"id", False, options)
+    with closing(log):
+        for index in range(1, 30):
+            log.append(None, [Entry(index=index, term=1, data=bytes(9000))])
+            log.sync()
+            stats = log.stats()
+            assert stats.segment_bytes == 100_000
+            held = sum(path.stat().st_size for path in tmp_path.iterdir())
+            assert 0 <= held - stats.spare_bytes - 9000 * index < 9000
