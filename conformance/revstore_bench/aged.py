@@ -283,7 +283,8 @@ class AgedBenchmark(WorkloadBenchmark):
             return "not compacted, because a scan is held open"
         if subject not in self._compacting or not self._writes:
             return ""
-        return f"compacted once a round, about every {fmean(self._writes):,.0f} writes"
+        writes = max(1, fmean(self._writes))
+        return f"compacted once a round, about every {writes:,.0f} writes"
 
     def clean_up(self, root: Path) -> None:
         self._stores.release()

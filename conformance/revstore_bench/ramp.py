@@ -14,8 +14,8 @@ from revstore_bench.timeline import histogram
 
 SHARES = (0.1, 0.3, 0.5, 0.7, 0.9, 1.15, 1.5, 2, 3, 5, 8, 16)
 """A server can exceed its throughput, because more waiting calls share each sync."""
-PLANNED_STEPS = 10
-"""The usual eight, and the time to prepare them."""
+PLANNED_STEPS = 12
+"""The usual nine or ten, and the time to prepare them."""
 STEP_MIN_S = 0.05
 STEP_MAX_S = 5.0
 CALLS_MIN = 20

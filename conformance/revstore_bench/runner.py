@@ -29,6 +29,8 @@ SUBJECT_MIN_S = 1.25
 """Under a time limit, the least time for a subject, for each unit of weight."""
 RESERVED_SHARE = 0.75
 """The share of their time that later comparisons keep while one lacks a verdict."""
+FEW_COMPARISONS = 3
+"""The last ones keep all their time, or the very last would be left with too little."""
 
 Entry = tuple[Benchmark, Sequence[Subject]]
 OnResult = Callable[[Comparison, Sequence[Result]], None]
@@ -94,7 +96,8 @@ def _budget(entries: Sequence[Entry], limit: TimeLimit) -> Budget:
         return Budget(share * left_s)
     # A few verdicts are worth more than many comparisons without one.
     seconds = max(share * left_s, min(_least_s(entries[0]), left_s))
-    reserved_s = RESERVED_SHARE * (left_s - seconds)
+    reserved_share = RESERVED_SHARE if len(entries) > FEW_COMPARISONS else 1.0
+    reserved_s = reserved_share * (left_s - seconds)
     # Stopping the stores takes time too.
     limit_s = 0.98 * (limit.end - time.monotonic())
     return Budget(seconds, limit_s, reserved_s)

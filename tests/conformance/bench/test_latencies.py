@@ -94,7 +94,7 @@ def test_each_curve_rises_until_its_store_is_saturated(headroom):
 
 def test_a_step_does_not_begin_without_time_for_it():
     """``--minutes`` is a limit."""
-    ramp = Ramp({"a": 1000.0, "b": 1000.0}, seconds=20, most=10**6)
+    ramp = Ramp({"a": 1000.0, "b": 1000.0}, seconds=24, most=10**6)
     assert ramp.advance(left_s=2.1)
     assert not ramp.advance(left_s=1.9)
 

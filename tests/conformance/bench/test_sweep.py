@@ -17,8 +17,9 @@ from revstore_bench.lineup import line_up
 from revstore_bench.measure import Task
 from revstore_bench.operations import Generator
 from revstore_bench.results import Run
-from revstore_bench.runner import run_all
+from revstore_bench.runner import _budget, run_all
 from revstore_bench.subjects import Subject
+from revstore_bench.time_limit import TimeLimit
 from revstore_bench.workload import Workload, builtin_workloads, find_workloads
 from tests.support.bench import LMDB
 
@@ -214,3 +215,6 @@ def test_servers_get_three_workloads_with_curves(flags, minutes, monkeypatch):
     names = [bench.comparison.name for bench, _ in entries if bench._has_curve]
     assert names == ["ycsb-b", "write-heavy", "kubernetes"]
     assert (len(entries), limit) == (3, minutes)
+    # A close race in the first workload must not starve the others.
+    budget = _budget(entries, TimeLimit(60 * minutes, 60 * minutes))
+    assert budget.limit_s - budget.reserved_s < 1.1 * budget.seconds
