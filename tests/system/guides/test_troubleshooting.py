@@ -11,6 +11,7 @@ from revstore.errors import ApiError
 from tests.support.cluster import free_host
 from tests.support.faults.damage import flip_pattern
 from tests.support.manual import follow, opening, page, section
+from tests.support.process import wait_for
 from tests.support.repository import REPOSITORY, ROOTS
 from tests.support.server import start_server
 from tests.system.guides.default_address import follow_at_own_address
@@ -67,7 +68,10 @@ def test_way_out_of_a_full_database(backend, tmp_path):
         text = section(PAGE, "database space exceeded")
         text = text.replace("REVISION", f"{revision}")
         outputs = follow(text, tmp_path, ETCDCTL_ENDPOINTS=url)
-    assert outputs[1].endswith(f"revision {revision}\n")
+        with revstore.connect(url, timeout_s=60) as client:
+            wait_for(lambda: not client.maintenance.alarms(), "the alarm to clear")
+            client.put("/app/mode", "on")
+    assert outputs[0].endswith(f"revision {revision}\n")
 
 
 def write_pods(directory):

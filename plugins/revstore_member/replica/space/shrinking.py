@@ -55,7 +55,7 @@ class Shrinking:
         is_enabled = self._interval_s > 0 and store.backend.capabilities.compact
         self._next_sample_at = clock.now() if is_enabled else inf
         # Without the values' sizes, the data is only a multiple of the number of rows.
-        has_sizes = bool(store.layers.snapshot.ledger.value_bytes)
+        has_sizes = bool(store.layers.checked_view().ledger.value_bytes)
         self._density = DENSITY_MAX if has_sizes else inf
         self._is_active = False
         """True from asking for a turn until the copy has ended."""
