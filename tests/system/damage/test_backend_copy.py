@@ -355,7 +355,7 @@ def test_damaged_snapshot_stays_until_a_peer_offers_one(
     assert "Its files are unchanged" in repair_from(cluster["b"], settings)
     assert inbox.read_bytes() == damaged
     shutil.rmtree(member.path / "damaged")
-    free = cluster["a"].replica.space.flushed_bytes  # Enough for the backend alone.
+    free = cluster["a"].replica.space.in_use_bytes  # Enough for the backend alone.
     monkeypatch.setattr(shutil, "disk_usage", lambda path: Mock(free=free))
     assert repair_from(cluster["a"], settings) == "copied"
     member.start()
