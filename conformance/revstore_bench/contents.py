@@ -105,7 +105,7 @@ class Contents:
         return Questions(keys, random.sample(spans, min(ranges, len(spans))), rows)
 
     def judge(self, questions: Questions, answers: Answers) -> Findings:
-        mistakes = []
+        mistakes: list[str] = []
         for key, value in zip(questions.keys, answers.values, strict=True):
             mistakes += self._check_value("a get", key, value)
         live = sorted(self._allowed)

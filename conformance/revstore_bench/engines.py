@@ -102,7 +102,7 @@ class Revstore(Engine):
         return [(row.key, row.value) for row in found]
 
     def count(self, start: bytes, end: bytes) -> int:
-        return self.store.count(start=start, end=end)
+        return int(self.store.count(start=start, end=end))
 
     def _write(self, operation: Operation) -> Call:
         reads = operation.targets
@@ -172,7 +172,7 @@ class RawEngine(Engine):
 
     def _txn(self, reads: Sequence[bytes], pairs: Sequence[Pair]) -> list[object]:
         # The only caller needs no isolation.
-        values = list(map(self.get, reads))
+        values: list[object] = list(map(self.get, reads))
         self.put(pairs)
         return values
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from statistics import harmonic_mean
 
 from revstore_bench.latencies import LoadPoint, summarize
+from revstore_bench.rounds import P99_CALLS
 from revstore_bench.timeline import histogram
 
 SHARES = (0.1, 0.3, 0.5, 0.7, 0.9, 1.15, 1.5, 2, 3, 5, 8, 16)
@@ -18,6 +19,8 @@ PLANNED_STEPS = 12
 """The usual nine or ten, and the time to prepare them."""
 STEP_MIN_S = 0.05
 STEP_MAX_S = 5.0
+STRETCH_MAX = 3
+"""A step may take this many times as long, if that gives it a 99th percentile."""
 CALLS_MIN = 20
 CALLS_MAX = 60_000
 """Enough for a 99.9th percentile. Preparing a call can take longer than running it."""
@@ -50,6 +53,8 @@ class Ramp:
             return False
         self._has_kept_up = False
         wanted = min(self._share, CALLS_SHARE_MAX) * self._mean_rate * self._step_s
+        if wanted < P99_CALLS <= STRETCH_MAX * wanted:
+            wanted = P99_CALLS
         self.calls = min(self._most, max(CALLS_MIN, int(wanted)))
         needed_s = len(self._rates) * self.calls / self._mean_rate / min(self._share, 1)
         return needed_s < left_s

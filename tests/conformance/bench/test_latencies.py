@@ -99,6 +99,13 @@ def test_a_step_does_not_begin_without_time_for_it():
     assert not ramp.advance(left_s=1.9)
 
 
+def test_a_slow_step_is_stretched_to_have_a_p99():
+    """Otherwise the curve's lowest rate would have only a median."""
+    ramp = Ramp({"a": 3000.0}, seconds=12, most=10**6)
+    assert ramp.advance(left_s=100)
+    assert load_point(300, [1.0] * ramp.calls).latency.p99_us
+
+
 def test_the_first_workloads_that_can_have_curves_get_them():
     """Those of a cold start or of a single client cannot."""
     names = ["cold", "ycsb-a", "one-put", "ycsb-b", "queue", "leases"]
