@@ -130,6 +130,8 @@ spec:
             - --initial-cluster=revstore-0=http://revstore-0.$(DOMAIN):2380,revstore-1=http://revstore-1.$(DOMAIN):2380,revstore-2=http://revstore-2.$(DOMAIN):2380
             - --initial-cluster-token=revstore-$(NAMESPACE)
             - --auto-compaction-retention=24h
+            # With compact, a full store discards its oldest history instead.
+            - --when-full=refuse
             - --quota-backend-bytes=2GiB
             # For new cloud volumes. Volumes with data also need --convert-backend.
             # - --profile=network-disk

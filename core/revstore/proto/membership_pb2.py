@@ -22,7 +22,7 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 
 
 
-DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x1frevstore/proto/membership.proto\x12\x0cmembershippb\"7\n\x0eRaftAttributes\x12\x11\n\tpeer_urls\x18\x01 \x03(\t\x12\x12\n\nis_learner\x18\x02 \x01(\x08\"?\n\nAttributes\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x02 \x03(\t\x12\x0e\n\x06log_id\x18\x64 \x01(\x04\"\x80\x01\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x35\n\x0fraft_attributes\x18\x02 \x01(\x0b\x32\x1c.membershippb.RaftAttributes\x12\x33\n\x11member_attributes\x18\x03 \x01(\x0b\x32\x18.membershippb.Attributes\"\'\n\x18\x43lusterVersionSetRequest\x12\x0b\n\x03ver\x18\x01 \x01(\t\"\xf5\x01\n\x1b\x43lusterMemberAttrSetRequest\x12\x11\n\tmember_ID\x18\x01 \x01(\x04\x12\x33\n\x11member_attributes\x18\x02 \x01(\x0b\x32\x18.membershippb.Attributes\x12>\n\x05rules\x18\x64 \x01(\x0e\x32/.membershippb.ClusterMemberAttrSetRequest.Rules\"N\n\x05Rules\x12\n\n\x06LEGACY\x10\x00\x12\r\n\tUNCHANGED\x10\x01\x12\x08\n\x04\x45TCD\x10\x02\x12\x0f\n\x0b\x45TCD_IF_NEW\x10\x03\x12\x0f\n\x0b\x45TCD_SORTED\x10\x04\"7\n\x17\x44owngradeInfoSetRequest\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0b\n\x03ver\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x1frevstore/proto/membership.proto\x12\x0cmembershippb\"7\n\x0eRaftAttributes\x12\x11\n\tpeer_urls\x18\x01 \x03(\t\x12\x12\n\nis_learner\x18\x02 \x01(\x08\"[\n\nAttributes\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x02 \x03(\t\x12\x0e\n\x06log_id\x18\x64 \x01(\x04\x12\x1a\n\x12\x63ompacts_when_full\x18\x65 \x01(\x08\"\x80\x01\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x35\n\x0fraft_attributes\x18\x02 \x01(\x0b\x32\x1c.membershippb.RaftAttributes\x12\x33\n\x11member_attributes\x18\x03 \x01(\x0b\x32\x18.membershippb.Attributes\"\'\n\x18\x43lusterVersionSetRequest\x12\x0b\n\x03ver\x18\x01 \x01(\t\"\xf5\x01\n\x1b\x43lusterMemberAttrSetRequest\x12\x11\n\tmember_ID\x18\x01 \x01(\x04\x12\x33\n\x11member_attributes\x18\x02 \x01(\x0b\x32\x18.membershippb.Attributes\x12>\n\x05rules\x18\x64 \x01(\x0e\x32/.membershippb.ClusterMemberAttrSetRequest.Rules\"N\n\x05Rules\x12\n\n\x06LEGACY\x10\x00\x12\r\n\tUNCHANGED\x10\x01\x12\x08\n\x04\x45TCD\x10\x02\x12\x0f\n\x0b\x45TCD_IF_NEW\x10\x03\x12\x0f\n\x0b\x45TCD_SORTED\x10\x04\"7\n\x17\x44owngradeInfoSetRequest\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0b\n\x03ver\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
 _define_names(DESCRIPTOR, 'revstore.proto.membership_pb2', _globals)
@@ -31,15 +31,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RAFTATTRIBUTES']._serialized_start=49
   _globals['_RAFTATTRIBUTES']._serialized_end=104
   _globals['_ATTRIBUTES']._serialized_start=106
-  _globals['_ATTRIBUTES']._serialized_end=169
-  _globals['_MEMBER']._serialized_start=172
-  _globals['_MEMBER']._serialized_end=300
-  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_start=302
-  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_end=341
-  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_start=344
-  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_end=589
-  _globals['_CLUSTERMEMBERATTRSETREQUEST_RULES']._serialized_start=511
-  _globals['_CLUSTERMEMBERATTRSETREQUEST_RULES']._serialized_end=589
-  _globals['_DOWNGRADEINFOSETREQUEST']._serialized_start=591
-  _globals['_DOWNGRADEINFOSETREQUEST']._serialized_end=646
+  _globals['_ATTRIBUTES']._serialized_end=197
+  _globals['_MEMBER']._serialized_start=200
+  _globals['_MEMBER']._serialized_end=328
+  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_start=330
+  _globals['_CLUSTERVERSIONSETREQUEST']._serialized_end=369
+  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_start=372
+  _globals['_CLUSTERMEMBERATTRSETREQUEST']._serialized_end=617
+  _globals['_CLUSTERMEMBERATTRSETREQUEST_RULES']._serialized_start=539
+  _globals['_CLUSTERMEMBERATTRSETREQUEST_RULES']._serialized_end=617
+  _globals['_DOWNGRADEINFOSETREQUEST']._serialized_start=619
+  _globals['_DOWNGRADEINFOSETREQUEST']._serialized_end=674
 # @@protoc_insertion_point(module_scope)

@@ -16,14 +16,16 @@ class RaftAttributes(_message.Message):
     def __init__(self, peer_urls: _Optional[_Iterable[str]] = ..., is_learner: bool = ...) -> None: ...
 
 class Attributes(_message.Message):
-    __slots__ = ("name", "client_urls", "log_id")
+    __slots__ = ("name", "client_urls", "log_id", "compacts_when_full")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
     LOG_ID_FIELD_NUMBER: _ClassVar[int]
+    COMPACTS_WHEN_FULL_FIELD_NUMBER: _ClassVar[int]
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
     log_id: int
-    def __init__(self, name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., log_id: _Optional[int] = ...) -> None: ...
+    compacts_when_full: bool
+    def __init__(self, name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., log_id: _Optional[int] = ..., compacts_when_full: bool = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("ID", "raft_attributes", "member_attributes")

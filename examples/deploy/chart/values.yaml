@@ -13,6 +13,9 @@ backend: ""
 profile: ""
 # Empty disables compaction, as a Kubernetes API server requires.
 autoCompactionRetention: 24h
+# When the store is full: refuse writes, or compact, which discards the oldest history
+# instead, even within the retention. Empty means refuse.
+whenFull: ""
 # More flags for 'revstore serve', each as --name=value.
 extraArgs: []
 # For example, the database's CA, or a file:// archive that all pods share.

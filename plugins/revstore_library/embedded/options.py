@@ -42,6 +42,7 @@ class _MemberOptions(TypedDict, total=False):
     auto_compaction_mode: str
     auto_compaction_retention: str | float
     shrink_after_s: float
+    when_full: str
     initial_corrupt_check: bool
     corrupt_check_s: float
     compact_hash_check_s: float

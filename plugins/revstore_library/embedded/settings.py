@@ -45,6 +45,7 @@ TUNABLE = {
 CHOICES = {
     "auto_compaction_mode": ("periodic", "revision"),
     "initial_cluster_state": ("new", "existing"),
+    "when_full": ("refuse", "compact"),
 }
 RETENTION = "auto_compaction_retention"
 BARE_RETENTION_MIN_S = 60

@@ -7,7 +7,6 @@ from functools import partial
 
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore_library.embedded.deadlines import Deadlines
-from revstore_library.embedded.history_warning import HistoryWarning
 from revstore_library.embedded.stale_alarms import clear_stale_alarms
 from revstore_member.replica.startup.member import OpenMember
 from revstore_member.state.requests import Tag
@@ -26,7 +25,6 @@ class Upkeep:
         self._deadlines = Deadlines(replica, was_closed)
         self._was_closed = was_closed
         self._closes_at: float | None = None
-        self._history_warning = HistoryWarning(replica)
 
     def start(self, on_ready: Callable[[], None]) -> None:
         """Call back once callers may use the store. The log must have been replayed."""
@@ -36,7 +34,7 @@ class Upkeep:
                 self._was_closed
             ):  # Otherwise, other processes must resume their watches.
                 self._replica.retention.catch_up()
-            self._history_warning.check()
+            self._replica.space_warning.check_history()
             on_ready()
 
         self._switch_rules()
@@ -65,7 +63,8 @@ class Upkeep:
 
     def on_worker_done(self) -> None:
         """A flush or a defragmentation may have changed the store's size."""
-        self._history_warning.check()
+        if not self._replica.stopped:
+            self._replica.space_warning.check_history()
 
     def wind_down(self) -> bool:
         """Return whether the store may close; call it until it does."""

@@ -27,6 +27,10 @@ _ADVICE: Mapping[ApiError, tuple[type[ApiError], str]] = {
     errors.TOO_MANY_OPS: (LimitError, "split it, or raise max_txn_ops"),
     errors.NO_SPACE: (LimitError, "delete keys and compact, or raise quota_bytes"),
 }
+_SERVER_SPACE_ADVICE = (
+    "delete keys and compact, free up the server's disk, or start it with "
+    "--when-full=compact or a larger --quota-backend-bytes; on etcd, then disarm its alarm"
+)
 
 
 def typed_error(error: ApiError, limits: object = None) -> ApiError:
@@ -38,7 +42,7 @@ def typed_error(error: ApiError, limits: object = None) -> ApiError:
         limit = getattr(limits, advice.split()[-1], None)
         advice += " on the server" if limit is None else f" (currently {limit})"
         if error == errors.NO_SPACE and limit is None:
-            advice += ", or free up its disk; on etcd, then disarm its alarm"
+            advice = _SERVER_SPACE_ADVICE
     typed = error_type(error.code, error.message, advice)
     if error_type is errors.DiskFullError:
         # Programs recognize a full disk by the cause, as after a write that has failed.

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -26,6 +27,7 @@ from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.api.messages import check_sent_size, on_success, reply_callback
 from revstore_member.replica.replica import Replica
+from revstore_member.replica.space.waiting_writes import Write
 from revstore_member.state.apply.requests import (
     decode_valid,
     maybe_decode_valid,
@@ -69,7 +71,7 @@ class Writes:
                 message, plan = self.read(message)
             # As in etcd, a full store is reported before an invalid request.
             if not self._has_space(len(message), (plan,)):
-                replica.reject_over_quota(call.fail)
+                self._wait_or_reject(call, message, plan)
             elif is_valid:
                 self._admit(call, message, plan)
             else:
@@ -137,6 +139,19 @@ class Writes:
         return all(map(is_small, plans)) and self.replica.propose_group(
             self._tag, data, plans, _Replies(self.replica, calls), info
         )
+
+    def _wait_or_reject(self, call: Call, message: bytes, plan: Any) -> None:
+        replica = self.replica
+        if replica.settings.when_full == "refuse":
+            replica.reject_over_quota(call.fail)
+            return
+        # No history may be discarded for a write that fails anyway.
+        check_sent_size(replica, message)
+        self._check(plan)
+        self._authorize(call, (plan,))
+        retry = partial(self.serve, call, message, plan)
+        write = Write(_cost(plan), len(message), retry, call.fail, call.cancelled)
+        replica.when_full.wait(write)
 
     def _validate_and_admit(self, call: Call, message: bytes, plan: Any) -> None:
         steps = self._check(plan)

@@ -198,8 +198,7 @@ class MemberFeed(Feed):
     def _open_view(self) -> _Backup:
         if self._replica.installing:
             raise StorageError("a snapshot is being installed")
-        snapshot = self._replica.backend.snapshot()
-        snapshot.allow_cutoff()
+        snapshot = self._replica.flusher.open_slow_view()
         try:
             backup = _Backup(snapshot, self._release)
         except BaseException:

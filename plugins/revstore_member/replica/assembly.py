@@ -52,6 +52,7 @@ from revstore_member.replica.serving.watch_budget import WatchBudget
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import GuardedShell, Shell
 from revstore_member.replica.space.alarm import SpaceAlarm
+from revstore_member.replica.space.consent import Consent
 from revstore_member.replica.space.defragmentation import Defragmentation
 from revstore_member.replica.space.intake import EntryIntake, LimitedInbox
 from revstore_member.replica.space.quota import Space
@@ -61,6 +62,9 @@ from revstore_member.replica.space.retention import Retention
 from revstore_member.replica.space.shrink_turns import ShrinkTurns
 from revstore_member.replica.space.shrinking import Shrinking
 from revstore_member.replica.space.volumes import Volumes
+from revstore_member.replica.space.waiting_writes import WaitingWrites
+from revstore_member.replica.space.warning import SpaceWarning
+from revstore_member.replica.space.when_full import WhenFull
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
 from revstore_member.replica.storage.flusher import Flusher
@@ -328,6 +332,7 @@ class Assembly(ABC):
             proposer=self.proposer,
             reads=self.reads,
             is_taking_snapshot=self.snapshots.is_taking_one,
+            is_making_room=lambda: self.when_full.is_making_room(),
         )
         self.defragmentation = Defragmentation(
             settings=self.settings,
@@ -384,6 +389,39 @@ class Assembly(ABC):
             store=self.store,
             view=self.view,
             proposer=self.proposer,
+        )
+        self.consent = Consent(self.settings, self.member_id, self.cluster)
+        self.space_warning = SpaceWarning(
+            settings=self.settings,
+            mode=self.mode,
+            store=self.store,
+            space=self.space,
+            consent=self.consent,
+        )
+        self.waiting_writes = WaitingWrites(
+            settings=self.settings,
+            member_id=self.member_id,
+            clock=self.clock,
+            space=self.space,
+            members=self.member_summary,
+            connectivity=self.connectivity,
+            calls=self.calls,
+        )
+        self.when_full = WhenFull(
+            shell=self.shell,
+            store=self.store,
+            space=self.space,
+            reserve=self.reserve,
+            alarm=self.space_alarm,
+            consent=self.consent,
+            waiting=self.waiting_writes,
+            lifecycle=self.lifecycle,
+            view=self.view,
+            proposer=self.proposer,
+            reads=self.reads,
+            flusher=self.flusher,
+            defragmentation=self.defragmentation,
+            is_stalled=lambda: bool(self.stalls.description),
         )
 
     def _build_leader_services(self) -> None:

@@ -36,12 +36,16 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     Otherwise a program's own watchers have the events when its write returns."""
     raises_space_alarm: bool = True
     """A write over the quota raises NOSPACE, instead of just being refused."""
+    is_embedded: bool = False
+    """Advice names the keywords of ``open``, instead of flags and commands."""
 
 
 MANUAL = Mode()
 """For a caller that pumps the replica and syncs its log itself."""
 
-EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf, raises_space_alarm=False)
+EMBEDDED = Mode(
+    wakes_shell=True, loop_sync_max_s=inf, raises_space_alarm=False, is_embedded=True
+)
 """Reads do not need the store's thread, and other writes wait for the disk anyway, so
 that thread syncs no matter how slow the disk is."""
 
@@ -50,6 +54,7 @@ SHARED = Mode(
     loop_sync_max_s=SHARED_LOOP_SYNC_MAX_S,
     loop_sync_entries_max=16,
     raises_space_alarm=False,
+    is_embedded=True,
 )
 """Other processes' reads do need that thread. Their writes come one at a time, so a
 small batch leaves it nothing else to do during a sync."""

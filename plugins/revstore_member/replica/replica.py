@@ -109,7 +109,8 @@ class Replica(Assembly):
         self.propose = self.proposer.propose
         self.propose_group = self.proposer.propose_group
         self.read = self.reads.read
-        self.has_space = self.space.has_space
+        gate = self.waiting_writes if self.when_full.is_enabled else self.space
+        self.has_space = gate.has_space
         self.reject_over_quota = self.space_alarm.reject
         self.defragment = self.defragmentation.defragment
         self.forward_to_leader = self.forwarding.forward
@@ -401,6 +402,7 @@ class Replica(Assembly):
 
     def _on_flushed(self) -> None:
         self.space.measure()
+        self.relief.end_growing_views()
         self._start_due_work()
         self.pump()
 
@@ -584,6 +586,9 @@ class Replica(Assembly):
             component.tick(now)
         self.space.tick(now)
         self.relief.tick(now)
+        if not self.lifecycle.installing:
+            self.when_full.tick()
+            self.space_warning.tick(now)
         self.space_alarm.tick(now)
         self.shrinking.tick(now)
         self._start_due_work()
@@ -638,6 +643,7 @@ class Replica(Assembly):
         self.lifecycle.stopped = True
         self.scheduler.stop_offloading()
         error = self.lifecycle.stop_error()
+        self.waiting_writes.fail_all(error)
         self.proposer.fail_queue(error)
         if self.lifecycle.failure is None:
             try:
@@ -677,4 +683,5 @@ class Replica(Assembly):
 
     def busy(self) -> bool:
         """Return whether requests are pending."""
-        return bool(self.pending_proposals or self.applier or self.applier.deferred)
+        is_applying = bool(self.applier or self.applier.deferred)
+        return bool(self.pending_proposals or is_applying or self.waiting_writes)

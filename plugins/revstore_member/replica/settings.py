@@ -88,6 +88,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """In seconds, or in revisions in "revision" mode; 0 disables auto-compaction."""
     shrink_after_s: Seconds = 60.0
     """Shrink files that have been mostly free for this long; 0 disables it."""
+    when_full: str = "refuse"
+    """``compact`` discards the oldest history instead of refusing writes."""
     initial_corrupt_check: bool = False
     """Compare hashes with the peers before serving requests."""
     corrupt_check_s: Seconds = 0.0

@@ -61,6 +61,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         progress_notify_s=config.watch_progress_notify_interval,
         auto_compaction_mode=config.auto_compaction_mode,
         auto_compaction_retention=config.auto_compaction_retention,
+        when_full=config.when_full,
         initial_corrupt_check=has_feature(config, "InitialCorruptCheck"),
         corrupt_check_s=config.corrupt_check_time,
         compact_hash_check_s=(

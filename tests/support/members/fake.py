@@ -93,7 +93,10 @@ class FakeMember(Closing):
         self.name = "a"
         self.mode = server_mode(may_poll=False)
         self.settings = SimpleNamespace(
-            slow_request_s=inf, slow_apply_s=inf, election_timeout_s=1.0
+            slow_request_s=inf,
+            slow_apply_s=inf,
+            election_timeout_s=1.0,
+            when_full="refuse",
         )
         self.shell = self
         self.lifecycle = self.view = self.member_summary = self

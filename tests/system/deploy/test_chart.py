@@ -22,6 +22,7 @@ OPTIONS = [
             "clients": [{"namespaceSelector": {"matchLabels": {"a": "b"}}}]
         }
     },
+    {"whenFull": "compact"},
     {"replicas": 1, "disruptionBudget": False, "enabled": True},
     {"backend": "rocksdb", "profile": "kubernetes", "autoCompactionRetention": ""},
     {"tls": {"enabled": True, "serverSecret": "a", "peerSecret": "b"}},

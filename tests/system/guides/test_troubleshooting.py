@@ -29,7 +29,9 @@ def fill(url):
     """Overwrite one key until the store is full; return its revision."""
     with revstore.connect(url, timeout_s=60) as client:
         writes = (client.put("busy", os.urandom(100_000)) for _ in count())
-        with pytest.raises(ApiError, match="then disarm its alarm"):
+        with pytest.raises(
+            ApiError, match="larger --quota-backend-bytes; on etcd, then disarm"
+        ):
             list(writes)
         return client.get("busy").mod_revision
 

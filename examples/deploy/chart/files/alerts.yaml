@@ -90,7 +90,9 @@ groups:
           summary: "Member {{ $labels.server_id }} of {{ $labels.job }} has the alarm {{ $labels.alarm_type }}."
           runbook_url: docs/monitoring.md#revstorealarm
       - alert: RevstoreQuotaAlmostFull
-        expr: revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
+        expr: |
+          revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
+          unless revstore_quota_discardable_bytes / etcd_server_quota_backend_bytes > 0.05
         for: 1m
         labels:
           severity: critical
@@ -99,11 +101,14 @@ groups:
           runbook_url: docs/monitoring.md#revstorequotaalmostfull
       - alert: RevstoreQuotaFillingUp
         expr: |
-          revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
-          or (
-            revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.5
-            and predict_linear(revstore_quota_used_bytes[4h], 4 * 3600) > etcd_server_quota_backend_bytes
+          (
+            revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+            or (
+              revstore_quota_used_bytes / (etcd_server_quota_backend_bytes > 0) > 0.5
+              and predict_linear(revstore_quota_used_bytes[4h], 4 * 3600) > etcd_server_quota_backend_bytes
+            )
           )
+          unless revstore_quota_discardable_bytes / etcd_server_quota_backend_bytes > 0.15
         for: 10m
         labels:
           severity: warning

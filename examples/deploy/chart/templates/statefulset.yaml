@@ -99,6 +99,9 @@ spec:
             {{- with .Values.autoCompactionRetention }}
             - --auto-compaction-retention={{ . }}
             {{- end }}
+            {{- with .Values.whenFull }}
+            - --when-full={{ . }}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/revstore/server/tls.crt
             - --key-file=/etc/revstore/server/tls.key

@@ -1,4 +1,4 @@
-"""Publishes a member's name, client URLs and log ID in the member list."""
+"""Publishes a member's attributes, such as its client URLs, in the member list."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def announce(
     done: Callable[[], None],
     rules: Announcement.Rules = Announcement.UNCHANGED,
 ) -> None:
-    """Publish this member's name, client URLs and log ID, if they or the rules change.
+    """Publish this member's attributes, if they or the rules change.
 
     ``done`` is called exactly once, even on failure. If the member turns out to have
     lost its data, it is stopped.
@@ -57,5 +57,8 @@ def is_announced(replica: Replica) -> bool:
 def _attributes(replica: Replica) -> membership_pb2.Attributes:
     settings = replica.settings
     return membership_pb2.Attributes(
-        name=settings.name, client_urls=settings.client_urls, log_id=replica.log_id
+        name=settings.name,
+        client_urls=settings.client_urls,
+        log_id=replica.log_id,
+        compacts_when_full=replica.consent.is_given,
     )

@@ -74,6 +74,7 @@ class SpaceAlarm:
         proposer: Proposer,
         reads: Reads,
         is_taking_snapshot: Callable[[], bool],
+        is_making_room: Callable[[], bool],
     ) -> None:
         self._settings = settings
         self._mode = mode
@@ -88,6 +89,7 @@ class SpaceAlarm:
         self._proposer = proposer
         self._reads = reads
         self._is_taking_snapshot = is_taking_snapshot
+        self._is_making_room = is_making_room
         self._waiting_for_alarm: list[OnRejected] = []
         self._is_raising = False
         self._raise_at = 0.0
@@ -108,6 +110,13 @@ class SpaceAlarm:
     def is_raised(self) -> bool:
         """True while there is a NOSPACE alarm in this member's name."""
         return self._alarms.is_active(self._member_id, rpc_pb2.NOSPACE)
+
+    def room_to_clear(self) -> float:
+        """Return the room that ends this member's own alarm, or 0 if it has none."""
+        if self._claim is None or not self.is_raised:
+            return 0
+        limit = self._space.room().limit
+        return self._space.ample_room_bytes(self._claim.refused_bytes, limit)
 
     def reject(self, fail: OnRejected) -> None:
         """Fail the write that ``Space.has_space`` has just refused.
@@ -145,6 +154,8 @@ class SpaceAlarm:
     # ----- raising
 
     def _is_at_reserve(self) -> bool:
+        if self._is_making_room():
+            return False  # The writes of all members wait instead.
         # A snapshot takes its space only for a moment, or is rejected.
         return self._space.disk_room_bytes() < 0 and not self._is_taking_snapshot()
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 from math import inf
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.common.disk_space import room_for_copy
 from revstore.interfaces.backend import BackendCapabilities, BackendStats
@@ -90,6 +91,12 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
         usable = self._backend_free_bytes() + self._reusable_bytes()
         return FLUSH_GROWTH * self.unflushed_bytes + FULL_BYTES <= usable
 
+    def relies_on_free_pages(self) -> bool:
+        """Return whether the next flush leaves the reserve only if it reuses pages."""
+        reusable = self._reusable_bytes() / FLUSH_GROWTH
+        is_short = self.backend_room_bytes() - reusable < self.unflushed_bytes
+        return self._overwrites_in_place() and is_short
+
     def fits_copy(self, size_bytes: int) -> bool:
         """Return whether a copy of this size leaves room for the writes beside it."""
         free = self._backend_free_bytes() - self._log_claim_bytes()
@@ -104,6 +111,17 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
         else:
             needed = REFILL_GROWTH * rows_bytes
         return max(needed + FULL_BYTES - self._backend_free_bytes(), 0)
+
+    def after_freeing(self, size_bytes: int) -> Budget:
+        """Return the budget once a compaction has freed this much of the space in use."""
+        usage = self.usage
+        files_bytes = self.stats.size_bytes
+        if self.engine.defers_deletes:  # The merge deletes files.
+            free_bytes = usage.backend_free_bytes + size_bytes
+            usage = replace(usage, backend_free_bytes=free_bytes)
+            files_bytes -= size_bytes
+        stats = BackendStats(files_bytes, self.stats.size_in_use_bytes - size_bytes)
+        return replace(self, usage=usage, stats=stats)
 
     def backend_room_bytes(self) -> float:
         """Like ``room_bytes``, for the backend's volume alone."""

@@ -97,12 +97,18 @@ class Space:
 
     def has_ample_room(self, size: int) -> bool:
         """Return whether ``size`` bytes fit with a margin, so that no refusal follows."""
+        needed = self.ample_room_bytes(size, "quota")
+        if 0 < self._settings.quota_bytes < self.used_bytes() + needed:
+            return False
+        return self.ample_room_bytes(size, "disk") <= self.disk_room_bytes()
+
+    def ample_room_bytes(self, size: int, limit: str) -> float:
+        """Return the room that ``has_ample_room`` requires under one limit."""
+        if limit == "disk":
+            return size + self._reserve.budget.margin_bytes()
         quota = self._settings.quota_bytes
         # A write may be larger than the whole quota.
-        needed = min(size + QUOTA_MARGIN_SHARE * quota, quota / 2)
-        if 0 < quota < self.used_bytes() + needed:
-            return False
-        return size + self._reserve.budget.margin_bytes() <= self.disk_room_bytes()
+        return min(size + QUOTA_MARGIN_SHARE * quota, quota / 2)
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit in the quota and beside the reserve."""

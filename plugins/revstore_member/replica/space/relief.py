@@ -78,6 +78,21 @@ class Relief:
         if self._alarm.is_raised:
             self.merge_compacted_rows()
 
+    def end_growing_views(self) -> None:
+        """Close the backups that would fill the disk. Call this after each flush.
+
+        The budget counts free pages as room, but an engine cannot reuse those that were
+        freed after a view was opened. A file that grows shows that no others are left.
+        """
+        views = self._flusher.slow_views
+        budget = self._reserve.budget
+        if views and budget.relies_on_free_pages():
+            for view, size_bytes in list(views.items()):
+                if size_bytes < budget.stats.size_bytes:
+                    del views[view]
+                    view.close()
+                    LOG.warn("ended a backup or a snapshot that was filling the disk")
+
     def merge_compacted_rows(self) -> None:
         """Free the compacted rows. Without writes, an engine would never merge them."""
         store = self._store

@@ -146,7 +146,7 @@ def open_replica(
         check(lambda _: store)
         # After the checks, so that a refused start converts nothing.
         backend.prepare_writes()
-        if settings.quota_bytes > 0:
+        if settings.quota_bytes > 0 or settings.when_full == "compact":
             store.backend.complete_ledger(start.on_batch)
             store.renew_snapshot()
         local_id, _ = entries.decode_metadata(wal.recovery().metadata)

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
+from weakref import WeakKeyDictionary
 
 from revstore import errors
 from revstore.common import gil, logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import advance
 from revstore.errors import ApiError, StorageError
+from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, SnapshotMeta
 from revstore_member.replica.member_state import Lifecycle
@@ -66,7 +68,7 @@ class Flusher:
         self._lifecycle = lifecycle
         self._purgeable = purgeable
         self._has_room = has_room
-        self._is_held = False
+        self.is_held = False
         """True while flushes wait for room on the disk."""
         self._after_flush = after_flush
         self._fail = fail
@@ -93,6 +95,8 @@ class Flusher:
         """Backend commit latency."""
         self.started = 0
         """The number of flushes so far."""
+        self.slow_views: WeakKeyDictionary[Snapshot, int] = WeakKeyDictionary()
+        """The views from ``open_slow_view``, with the backend's size at the time."""
         self._flushed_puts = self._counted_puts = 0
         self.sizes = FlushSizes()
         self.priority = FlushPriority(mode, shell, store)
@@ -181,13 +185,13 @@ class Flusher:
         """A failed flush would stop the member, and the changes are safe in the log."""
         if self._has_room is None:
             return False
-        was_held = self._is_held
-        self._is_held = self._store.layers.active.dirty and not self._has_room()
-        if self._is_held and not was_held:
+        was_held = self.is_held
+        self.is_held = self._store.layers.active.dirty and not self._has_room()
+        if self.is_held and not was_held:
             LOG.warn(
                 "the disk is full, so changes stay in the log; free up space on it"
             )
-        return self._is_held
+        return self.is_held
 
     def _on_flushed(self, result: Exception | None) -> None:
         job, self._job = self._job, None
@@ -322,14 +326,21 @@ class Flusher:
                 done(error)
                 return
             try:
-                snapshot = self._store.backend.snapshot()
+                snapshot = self.open_slow_view()
             except StorageError as exc:
                 done(ApiError(errors.Code.UNAVAILABLE, f"revstore: {exc}"))
                 return
-            snapshot.allow_cutoff()
             done(snapshot)
 
         self.when_flushed(on_flushed)
+
+    def open_slow_view(self) -> Snapshot:
+        """Open a view that may be closed to make room. Raises: StorageError."""
+        size_bytes = self._store.size_bytes
+        view = self._store.backend.snapshot()
+        view.allow_cutoff()
+        self.slow_views[view] = size_bytes
+        return view
 
     def puts(self) -> int:
         """Return the number of keys written since the member started."""

@@ -236,6 +236,11 @@ class ServerConfig:
         "History to keep: duration, hours or revisions; 0 disables it.",
         Format.RETENTION,
     )
+    when_full: str = STORE(
+        "refuse",
+        "At the quota or a full disk: refuse writes, or discard the oldest history.",
+        choices=("refuse", "compact"),
+    )
     compaction_batch_limit: int = STORE(
         250, "Maximum revisions deleted per compaction step.", low=1, zero=True
     )

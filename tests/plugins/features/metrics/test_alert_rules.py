@@ -81,6 +81,9 @@ class Case(NamedTuple):
 CASES = {
     "healthy": Case("", [], 70),
     "short restart": Case("", [{"up": "1x9 0 0 1xN", LEADER: "1x9 stale _ 0 1xN"}], 12),
+    "full of history that makes way": Case(
+        "", [{USED: "960xN", "revstore_quota_discardable_bytes": "500xN"}]
+    ),
     "one down": Case("MemberDown", [DOWN]),
     "new pod never up": Case("MemberDown", [NEVER | {"up": "0xN"}]),
     "one deleted": Case("MemberMissing", [GONE]),

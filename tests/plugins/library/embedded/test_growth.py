@@ -9,9 +9,9 @@ import pytest
 import revstore
 from revstore.errors import CompactedError
 from revstore.recipes import Queue
-from revstore_library.embedded import history_warning, upkeep
+from revstore_library.embedded import upkeep
 from revstore_library.store import ttl_leases
-from revstore_member.replica.space import downtime, retention_file
+from revstore_member.replica.space import downtime, retention_file, warning
 
 HOUR = 3600.0
 
@@ -127,7 +127,7 @@ def test_one_warning_about_history(
     tmp_path, monkeypatch, caplog, keys, options, warnings
 ):
     """Live data and auto-compaction give no reason for one."""
-    monkeypatch.setattr(history_warning, "HISTORY_BYTES_MIN", 20_000)
+    monkeypatch.setattr(warning, "HISTORY_BYTES_MIN", 20_000)
     with revstore.open(tmp_path, **options) as store:
         for number in range(100):
             store.put(f"{number % keys}", bytes(1000))
