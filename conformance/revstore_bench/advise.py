@@ -131,7 +131,7 @@ class Advisor:
     def tune(self, best: Subject) -> tuple[Subject, str]:
         """Return the subject that leads ``best``, or else ``best``; and the evidence."""
         challengers, lines = self._find_challengers(best)
-        left_s = self._left_s
+        left_s = self._left_s - self._split_s(best)
         by_space = self._free_bytes / space_bytes(self.workload) / self._members
         room = max(0, int(min(left_s / self._store_s + 0.5, by_space)) - 1)
         if skipped := challengers[room:]:
@@ -156,8 +156,7 @@ class Advisor:
         if not (rivals := self._rivals(best)):
             return None
         subjects = [best, *rivals]
-        needed_s = len(load.prefixes) * len(subjects) * self._store_s
-        if self._left_s < needed_s / 2:
+        if not self._split_s(best):
             return SplitAdvice("not measured, for lack of time (--minutes)")
         measured: list[Sequence[Result]] = []
         for number, prefix in enumerate(load.prefixes, 1):
@@ -170,6 +169,13 @@ class Advisor:
                 return SplitAdvice("not finished in time (--minutes)")
             measured.append(results)
         return weigh_split(load.prefixes, measured)
+
+    def _split_s(self, best: Subject) -> float:
+        """Return the time to set aside for the prefixes; 0 if too little is left."""
+        rivals = self._rivals(best)
+        stores = len(self.workload.prefixes) * (1 + len(rivals)) if rivals else 0
+        usual_s = stores * self._store_s
+        return min(usual_s, self._left_s) if self._left_s >= usual_s / 2 else 0
 
     def _rivals(self, best: Subject) -> list[Subject]:
         """Return the subjects that a second store could use."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import time
 import tomllib
 from pathlib import Path
 
@@ -219,6 +220,28 @@ def test_two_stores_must_gain_on_the_whole_mix(reads, writes, conclusion, engine
     assert not writes or "prefix 2, /events/ (20,000 keys, values of 256 B" in output
     alone = [bench.workload for bench, _ in engine.calls[-2:]]
     assert [load.mix for load in alone] == [{"get": 90}, {"insert": 1}]
+
+
+def test_prefixes_get_their_time_before_the_options(ask):
+    """Options are tried only in what is left."""
+    output = ask(f"{BOTH} --minutes 1", TWO_PREFIXES)
+    assert "not tried, for lack of time" in output
+    assert "Two stores: no," in output
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_each_prefix_is_measured_on_real_stores(tmp_path):
+    """Both backends run each prefix alone, whatever the verdict."""
+    workload = parse_workload(TWO_PREFIXES).with_keys(600)
+    advisor = advise.Advisor(workload, ["lmdb", "rocksdb"], "embedded", tmp_path)
+    advisor._end = time.monotonic() + 50
+    advisor._store_s = 10
+    advice = advisor.try_two_stores(parse_subject("lmdb"))
+    assert [(bool(r.samples), r.problem) for r in advisor.run.results] == [
+        (True, "")
+    ] * 4
+    assert sum(line.startswith("prefix") for line in advice.evidence) == 2
 
 
 def test_two_stores_are_not_guessed(engine, ask):

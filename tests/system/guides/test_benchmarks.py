@@ -6,6 +6,7 @@ import re
 import pytest
 
 from revstore_bench.results import load
+from revstore_bench.workload import parse_workload
 from tests.support.etcd import TOOLS, needs_tools
 from tests.support.manual import follow, page, section
 
@@ -48,10 +49,17 @@ def test_a_sweep_writes_a_guide(tmp_path, monkeypatch):
 def test_a_workload_file(tmp_path):
     """Both backends run the page's file."""
     text = section(PAGE, "Write a workload")
-    (workload,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
+    workload, *_ = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
     (tmp_path / "shop.toml").write_text(workload)
     follow_briefly(text, tmp_path, "--size 2MB")
     assert measured(tmp_path) == {("shop 2 MB", "lmdb"), ("shop 2 MB", "rocksdb")}
+
+
+def test_the_file_with_prefixes():
+    """It has the weights that the page says."""
+    (text,) = re.findall(r"```toml\n(leases.*?)```", page(PAGE), re.DOTALL)
+    catalogue, events = parse_workload(text).prefixes
+    assert (sum(catalogue.mix.values()), sum(events.mix.values())) == (80, 21)
 
 
 @pytest.mark.slow

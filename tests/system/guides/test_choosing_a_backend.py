@@ -52,4 +52,5 @@ def test_advice_for_a_recorded_workload(tmp_path):
     text = text.replace(command, f"{command} --backend lmdb --minutes 0.3")
     *_, advice = follow_on_own_address(OPENING + TRAFFIC + text, tmp_path)
     assert "Recommended: lmdb" in advice
-    assert "--convert-backend" in advice
+    assert "needs no conversion" in advice
+    assert "--convert-backend" not in advice
