@@ -12,7 +12,7 @@ from revstore_bench.tables import Row
 
 PERCENTILES = {"p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9"}
 BY_KIND = (
-    "All contenders were offered the same rate, about half of the slowest one's limit.",
+    "All contenders were offered the same rate, in calls per second.",
     "A percentile that is missing had too few calls.",
 )
 SATURATED = "A store is saturated where it falls behind the offered rate."
