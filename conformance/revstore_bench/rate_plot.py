@@ -21,6 +21,7 @@ CAPTION = (
     "Lower is better, and further right is better. A cross marks a rate at which the "
     "store fell behind; a line without one ran out of time before that."
 )
+TOO_FEW_CALLS = "too few calls; raise --minutes"
 LINE_CHARACTERS = 44
 """The text that fits across the figure."""
 
@@ -33,7 +34,7 @@ def plot(results: Sequence[Result], colors: Colors) -> Plot:
 def _draw(results: Sequence[Result], colors: Colors, figure: Any) -> None:
     markers = dict(zip(colors, cycle(MARKERS), strict=False))
     labels = [fill(result.subject, LINE_CHARACTERS) for result in results]
-    columns = max(1, min(3, LINE_CHARACTERS // (max(map(len, labels)) + 6)))
+    columns = 2 if max(map(len, labels)) < LINE_CHARACTERS / 3 else 1
     legend_lines = sum(label.count("\n") + 1 for label in labels) / columns
     figure.set_size_inches(4.3, 4.5 + 0.2 * legend_lines)
     panels = figure.subplots(len(PANELS), sharex=True)
@@ -43,7 +44,12 @@ def _draw(results: Sequence[Result], colors: Colors, figure: Any) -> None:
             for r in results
         ]
         axes.set_ylabel(label)
-        log_scale(axes, "y")
+        if any(getattr(p.latency, percentile) for r in results for p in r.curve):
+            log_scale(axes, "y")
+        else:
+            axes.set_yticks([])
+            axes.grid(False)
+            axes.text(0.5, 0.5, TOO_FEW_CALLS, ha="center", transform=axes.transAxes)
     log_scale(panels[-1], "x")
     panels[-1].set_xlabel("offered calls per second")
     figure.legend(lines, labels, loc="outside lower center", ncols=columns)

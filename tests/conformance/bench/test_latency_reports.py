@@ -75,7 +75,8 @@ def test_a_curve_ends_with_a_cross_only_at_saturation(points):
     crosses = [each.get_xdata()[0] for each in others if each.get_marker() == "x"]
     assert [*line.get_xdata(), *crosses] == [point.offered for point in result.curve]
     assert len(crosses) == result.curve[-1].is_saturated
-    ElementTree.fromstring(plots.to_svg(plot, is_for_page=True))
+    image = ElementTree.fromstring(plots.to_svg(plot, is_for_page=True))
+    assert list(image.itertext()).count(rate_plot.TOO_FEW_CALLS) == 1
 
 
 def test_no_two_contenders_share_a_color():
