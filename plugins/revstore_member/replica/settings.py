@@ -74,7 +74,7 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_bytes: Positive = 32 << 20
     """Bytes of entry data between snapshot markers; bounds replay time on restart."""
     catchup_entries: Count = 5_000
-    """Number of entries kept before a snapshot marker for lagging peers."""
+    """Number of entries kept before a snapshot marker for lagging peers; see ``catch_up``."""
     compaction_batch_limit: Positive = 250
     compaction_sleep_s: Seconds = 0.0
     compaction_hashes: bool = False

@@ -77,9 +77,7 @@ def measure(member):
 def test_overwrites_never_fill_the_cluster(tmp_path, long_run):
     """A hundred quotas, with restarts, stalled watchers and stalled backups."""
     quotas = 100 if long_run else 6
-    # Otherwise the log would keep 5,000 of these large entries for slow followers.
     flags = ["--when-full=compact", f"--quota-backend-bytes={QUOTA}"]
-    flags.append("--snapshot-catchup-entries=100")
     writers = Writers()
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(tmp_path, flags=flags))

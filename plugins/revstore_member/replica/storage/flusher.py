@@ -24,6 +24,7 @@ from revstore_member.replica.mode import Mode
 from revstore_member.replica.scheduler import Scheduler, Task
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
+from revstore_member.replica.storage.catch_up import CatchUpWindow
 from revstore_member.replica.storage.flush_priority import FlushPriority
 from revstore_member.replica.storage.flush_sizes import FlushSizes, FlushTimes
 from revstore_member.replica.storage.log_appender import LogAppender
@@ -81,6 +82,7 @@ class Flusher:
         self._purged_to = recovery.snapshot.index
         self._recovered_index = recovery.last_index
         """The log's end at startup, which is past the marker after an unclean exit."""
+        self._catch_up = CatchUpWindow(settings.catchup_entries, self._purged_to)
         self._is_starting = True
         self._marker_bytes = 0
         """``LogAppender.bytes`` at the last snapshot marker."""
@@ -292,8 +294,8 @@ class Flusher:
         LOG.info("saved snapshot", index=durable)
         purge_index = durable
         if len(conf.voters + conf.learners) > 1:
-            # Keep some entries so that slow followers can catch up without a snapshot.
-            purge_index -= self._settings.catchup_entries
+            store_bytes = self._store.size_in_use_bytes
+            purge_index = self._catch_up.advance(durable, self._job_bytes, store_bytes)
         self._purge(self._purgeable(purge_index))
 
     def purge_log(self, index: int) -> None:

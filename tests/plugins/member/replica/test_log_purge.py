@@ -8,6 +8,7 @@ import pytest
 
 import revstore
 from revstore_member.replica.replica import Replica
+from revstore_member.replica.storage.catch_up import CatchUpWindow
 
 SEGMENT_BYTES = 1 << 20
 
@@ -68,3 +69,20 @@ def test_memory_backend_keeps_log(tmp_path: Path) -> None:
                 store.sync()
             assert store.count() == PUTS
             assert store.run(first_index) == 1
+
+
+@pytest.mark.parametrize(
+    ("entry_bytes", "store_bytes", "kept"),
+    [
+        (100, 0, 5000),
+        (1 << 20, 0, 64),
+        (1 << 20, 256 << 20, 256),
+        (1 << 20, 8 << 30, 5000),
+    ],
+)
+def test_entries_for_followers(entry_bytes, store_bytes, kept):
+    """Large entries are kept only up to the store's size, or 64 MiB."""
+    window = CatchUpWindow(5000, 0)
+    for index in range(32, 20_000, 32):
+        purged = window.advance(index, index * entry_bytes, store_bytes)
+        assert max(purged, 0) == max(index - kept, 0)
