@@ -27,6 +27,7 @@ from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import batch_size, long_keys
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.padding import PADDING
+from revstore_lmdb.reader_table import TABLE_FILE
 from revstore_lmdb.writes import is_appendable
 from tests.backends.lmdb_support import MIB, open_lmdb
 
@@ -380,3 +381,18 @@ def test_stale_copies_are_removed_at_open(tmp_path: Path) -> None:
     (tmp_path / "copy-7" / "data.mdb").write_bytes(b"x")
     with closing(open_lmdb(tmp_path)):
         assert not list(tmp_path.glob("copy-*"))
+
+
+@pytest.mark.parametrize("has_memory_files", [True, False])
+def test_link_from_a_crash_is_not_followed(tmp_path, monkeypatch, has_memory_files):
+    """It may lead to any file by now. Without memfd, the table is an ordinary file."""
+    if not has_memory_files:
+        monkeypatch.delattr(os, "memfd_create", raising=False)
+    directory, other = tmp_path / "lmdb", tmp_path / "other"
+    directory.mkdir()
+    other.write_text("intact")
+    (directory / TABLE_FILE).symlink_to(other)
+    with closing(open_lmdb(directory)) as backend:
+        assert backend.stats().size_bytes
+        assert not os.path.lexists(directory / TABLE_FILE)
+    assert other.read_text() == "intact"
