@@ -84,6 +84,7 @@ from revstore_rocksdb.layout import (
     read_prefixes,
     scan_prefix,
 )
+from revstore_rocksdb.room import AutomaticMerges, live_rows_fit
 from revstore_rocksdb.snapshot import RocksdbSnapshot
 
 LOCK_FILE = "owner.lock"
@@ -98,6 +99,8 @@ CLOSED = "the rocksdb backend is closed"
 
 Fill = Callable[[rocksdict.WriteBatch], None]
 """Adds a write's changes to a new batch."""
+Span = tuple[bytes | None, bytes | None]
+EVERYTHING: Span = (None, None)
 
 
 class RocksdbBackend(Backend):
@@ -131,7 +134,10 @@ class RocksdbBackend(Backend):
             on_error.callback(self._lock.release)
             check_threads(directory)
             self._is_inherited = validate(directory, options)
-            self._db = open_database(directory, self._compression.options)
+            self._merges = AutomaticMerges(directory)
+            self._db = open_database(
+                directory, self._compression.options, holds_merges=self._merges.are_held
+            )
             on_error.callback(self._abandon)
             with suppress(OSError):
                 (directory / TABLE_FILE).unlink()
@@ -211,6 +217,7 @@ class RocksdbBackend(Backend):
         """Prepare a batch that puts rows of these sizes."""
         self._cutoff.before_write(row_sizes)
         with self._writing("a write"):
+            self._merges.adapt(self._db)
             self._journal.before_write()
             self._compression.adapt(self._db, is_load=is_load)
             self._cover_gaps()
@@ -333,6 +340,7 @@ class RocksdbBackend(Backend):
         with self._write_lock:
             self._check_usable()
             with self._writing("a sync"):
+                self._merges.adapt(self._db)
                 self._journal.sync()
 
     @contextmanager
@@ -439,6 +447,7 @@ class RocksdbBackend(Backend):
         with ExitStack() as at_end:
             with self._maintaining("defragmented"):
                 self._cutoff.before_merge()
+                self._merges.adapt(self._db)
                 self._compression.adapt(self._db)
                 if compaction.needs_steps(self._db):
                     at_end.callback(self._widen_merges)
@@ -452,13 +461,33 @@ class RocksdbBackend(Backend):
                 while not self._wait_for(merge):
                     yield
                 yield
+                if merge.result() == EVERYTHING:
+                    return
 
-    def _merge(self, first: bytes | None, end: bytes | None) -> None:
+    def _merge(self, first: bytes | None, end: bytes | None) -> Span:
+        """Merge a range, or everything if only that fits; return what was merged."""
         with self._merge_lock, self._translating("defragmented"):
             self._check_usable()
+            try:
+                compaction.check_room(self._db, self.directory, first, end)
+            except StorageError:
+                # Dead rows need no room, but only a merge of everything drops them all.
+                if not live_rows_fit(self._db, self.directory) or self._has_old_views():
+                    raise
+                first, end = EVERYTHING
+                compaction.widen_merges(self._db)
             compaction.merge(self._db, self.directory, first, end)
+            return first, end
 
-    def _wait_for(self, merge: Future[None]) -> bool:
+    def _has_old_views(self) -> bool:
+        """Return whether a view may keep rows that have since been deleted."""
+        with self._view_lock:
+            return any(
+                view.holds_rows and view.writes < self._writes
+                for view in self._snapshots
+            )
+
+    def _wait_for(self, merge: Future[Span]) -> bool:
         """Return whether the merge has finished. Raises: StorageError."""
         self._check_open()
         with self._translating("defragmented"), suppress(TimeoutError):
@@ -506,6 +535,7 @@ class RocksdbBackend(Backend):
                     pass  # The database cannot be closed during a multi-get.
             try:
                 if not self._poison_reason:
+                    self._merges.adapt(self._db)
                     self._journal.sync(is_last=True)
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()

@@ -6,7 +6,6 @@ neither starts without room. Driver errors propagate.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Container
 from operator import itemgetter
 from pathlib import Path
@@ -47,14 +46,9 @@ def widen_merges(db: rocksdict.Rdict) -> None:
 
 def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
     """Flush; return keys that split the last level into parts of ``COMPACT_BYTES``."""
-    # Deletions that are still in memory must be merged with the files, too. The flush
-    # may start a merge of level 0 with the level below it.
+    # Deletions that are still in memory must be merged with the files, too.
     unflushed = db.property_int_value("rocksdb.cur-size-all-mem-tables") or 0
-    sizes = Counter[int]()
-    for table in db.live_files():
-        sizes[table["level"]] += table["size"]
-    below = min(filter(None, sizes), default=1)
-    check_room_for_copy(directory, unflushed + sizes[0] + sizes[below])
+    check_room_for_copy(directory, unflushed)
     db.flush()
     tables: list[Table] = db.live_files()
     last = max((table["level"] for table in tables), default=0)
@@ -69,12 +63,18 @@ def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
     return bounds
 
 
+def check_room(
+    db: rocksdict.Rdict, directory: Path, first: bytes | None, end: bytes | None
+) -> None:
+    """Raise StorageError unless a ``merge`` fits even if all its rows are live."""
+    check_room_for_copy(directory, _merged_bytes(db.live_files(), first, end))
+
+
 def merge(
     db: rocksdict.Rdict, directory: Path, first: bytes | None, end: bytes | None
 ) -> None:
     """Rewrite the tables that overlap a range. Raises StorageError if that fails."""
     tables: list[Table] = db.live_files()
-    check_room_for_copy(directory, _merged_bytes(tables, first, end))
     # A table that starts earlier may have no key in the range, and is then skipped.
     names = {table["name"] for table in tables if _starts_in(table, first, end)}
     _compact_range(db, first, end)

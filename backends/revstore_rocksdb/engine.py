@@ -107,7 +107,11 @@ def check_threads(directory: Path) -> None:
 
 
 def open_database(
-    directory: Path, options: RocksdbOptions, *, read_only: bool = False
+    directory: Path,
+    options: RocksdbOptions,
+    *,
+    read_only: bool = False,
+    holds_merges: bool = False,
 ) -> rocksdict.Rdict:
     """Open or create the database.
 
@@ -123,6 +127,7 @@ def open_database(
         # these options and uses its stored ones, with an 8 MB cache.
         kinds = rocksdict.AccessType
         engine.create_if_missing(not read_only)
+        engine.set_disable_auto_compactions(holds_merges)
         return rocksdict.Rdict(
             str(directory),
             engine,

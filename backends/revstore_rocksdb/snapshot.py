@@ -78,7 +78,7 @@ class RocksdbSnapshot(Snapshot):
         self._cursors: Any = cursors
         """The ``Cursors``, or None once the view is closed."""
         self._prefixes = prefixes
-        self._writes = writes
+        self.writes = writes
         """The backend's write count when this view was opened."""
         self._cursor_at: bytes | None = None
         """If set, the iterator is where a seek for this row would take it."""
@@ -113,7 +113,7 @@ class RocksdbSnapshot(Snapshot):
         if len(keys) >= MULTI_GET_KEYS_MIN:
             rows = [prefix + key for key in keys]
             with self.lock:
-                values = self._get_newest(rows, self._writes)
+                values = self._get_newest(rows, self.writes)
             if values is not None:
                 return values
         get = self.get
