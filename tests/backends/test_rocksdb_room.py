@@ -24,7 +24,7 @@ FREE_BYTES = 10 << 20
 @pytest.fixture
 def disk(tmp_path):
     """A volume with a store whose next table would start a merge of all rows."""
-    with small_volume(tmp_path / "disk", "tmpfs", 100) as path:
+    with small_volume(tmp_path / "disk", "tmpfs", 200) as path:
         (path / "store").mkdir()
         with closing(open_rocksdb(path / "store")) as backend:
             for start in range(3):
