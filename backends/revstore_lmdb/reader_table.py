@@ -21,6 +21,8 @@ from revstore_lmdb.directory import DATA_FILE
 
 TABLE_FILE = f"{DATA_FILE}-lock"
 """LMDB's name for it, if the environment's path is that of the data file."""
+DIRECTORY_TABLE_FILE = "lock.mdb"
+"""Its name if the path is the directory's. LMDB's tools and old stores leave one."""
 _READER_BYTES = 64
 _HEADER_READERS = 2
 """The table's header takes as much room as this many readers."""
@@ -29,6 +31,7 @@ _HEADER_READERS = 2
 @contextmanager
 def reader_table(directory: Path, readers: int) -> Iterator[None]:
     """Provide the lock file while an environment is opened. Raises: OSError."""
+    (directory / DIRECTORY_TABLE_FILE).unlink(missing_ok=True)
     path = directory / TABLE_FILE
     path.unlink(missing_ok=True)  # A crash can leave a link, which may lead anywhere.
     with ExitStack() as cleanup:

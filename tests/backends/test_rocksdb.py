@@ -311,8 +311,8 @@ def test_background_error_while_opening(tmp_path: Path) -> None:
         table.seek(50_000)
         table.write(b"damage")
 
-    def open_and_compact(*arguments: Any) -> rocksdict.Rdict:
-        database = open_database(*arguments)
+    def open_and_compact(*arguments: Any, **options: Any) -> rocksdict.Rdict:
+        database = open_database(*arguments, **options)
         database.compact_range(None, None)
         return database
 

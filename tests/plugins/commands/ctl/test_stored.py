@@ -41,7 +41,9 @@ def scratch(tmp_path, monkeypatch):
 
 
 def fingerprint(directory):
-    files = (p for p in Path(directory).rglob("*") if p.is_file())
+    files = (
+        p for p in Path(directory).rglob("*") if p.is_file() and p.name != "lock.mdb"
+    )
     return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
 
 
