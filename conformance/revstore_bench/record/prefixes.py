@@ -64,7 +64,8 @@ def find_busy(samples: Iterable[CallSample]) -> set[Prefix]:
             continue
         for prefix in (ROOT, *lineage(sample.prefix)):
             counts[prefix] += 1
-            checksums[prefix].add(sample.checksum)
+            if not sample.is_miss:
+                checksums[prefix].add(sample.checksum)
             for measure, amount in amounts.items():
                 loads[measure, prefix] += amount
     return {

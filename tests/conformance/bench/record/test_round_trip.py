@@ -113,7 +113,9 @@ def in_a_program(workload, tmp_path, monkeypatch):
     return read_samples(samples.read_bytes().splitlines())
 
 
-@pytest.mark.sample("0-on_a_server", "1-on_a_server", "3-in_a_program")
+@pytest.mark.sample(
+    "0-on_a_server", "1-on_a_server", "1-in_a_program", "3-in_a_program"
+)
 @pytest.mark.parametrize("record", [on_a_server, in_a_program])
 @pytest.mark.parametrize("seed", range(24))
 def test_workload_comes_back(seed, record, tmp_path, monkeypatch):
