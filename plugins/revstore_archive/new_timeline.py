@@ -1,16 +1,20 @@
-"""Starts a *timeline*, the folder of one store's backup, if none can be continued.
+"""Starts a new backup folder, a *timeline*, if the leader can continue none.
 
-An archive can end up with several timelines, and a restore must pick one. The newest is
-right if a store was lost, restored, and archived on. It is wrong if someone ran a copy
-of the store for a test. Times cannot tell these cases apart, because an idle store
-uploads nothing, and so looks like a lost one.
+A store uploads to one timeline. An archive gets a second one in cases like these:
 
-So each timeline records a random ID, its *family*. A store that is known to carry on an
-older timeline takes over its family, and any other store gets a new one. A restore
-picks the newest timeline of a family. With several families, the user must choose with
-``--timeline``.
+- Store A is lost. B is restored from A's timeline, and archives to the same URL. The
+  next restore should take B's timeline.
+- Someone tests on a copy of A's disk, and the copy archives to the same URL. The next
+  restore must not take the copy's timeline just because it is newer.
 
-The family is part of the timeline's ``Origin``. A ``Tail`` is a timeline's last upload.
+A restore cannot tell the two apart by times: an idle A uploads nothing, and so looks
+like a lost one. So each timeline begins with a record of where its data came from, its
+``Origin``. That has a random ID, the *family*. B keeps A's family, and the copy gets a
+new one. A restore takes the newest timeline of a family. If there are several families,
+the user must choose with ``--timeline``.
+
+This module fills in the ``Origin``, and warns the operator of an unusual start. It knows
+each existing timeline by its last upload, a ``Tail``.
 """
 
 from __future__ import annotations
@@ -41,10 +45,15 @@ from revstore_archive.writer_state import PendingBase
 
 
 class Predecessor(NamedTuple):
-    """An older timeline of this store or a copy of it, which cannot be continued."""
+    """A timeline that this store or a copy of its disk wrote, and we cannot continue.
+
+    A store that has just been restored has none: a restore gives its members new IDs
+    for their logs.
+    """
 
     tail: Tail
     relation: Relation
+    """How the timeline's entries compare with our log."""
 
 
 class Family(Enum):
@@ -59,7 +68,7 @@ class Family(Enum):
 def choose_family(
     relation: Relation, *, was_forced_here: bool, has_other_writers: bool
 ) -> Family:
-    """Return the family of a new timeline, given the relation of its predecessor.
+    """Return the family of a new timeline, given how its predecessor matches our log.
 
     =========================  =========================================  =========
     the predecessor            and                                        family
@@ -68,8 +77,11 @@ def choose_family(
     (DIVERGED)                 otherwise, so one of the two is a copy     NEW
     is too old to compare      another member may have uploaded it        SAME
     (UNKNOWN)                  otherwise                                  NEW
-    has our own entries        our cluster token has changed since        SAME
+    has only our own entries                                              SAME
     =========================  =========================================  =========
+
+    The last row is for a store whose ``--initial-cluster-token`` has changed. The
+    timeline is its own past, but it may not write to one with another token.
     """
     if relation is Relation.DIVERGED:
         return Family.SUCCESSOR if was_forced_here else Family.NEW
@@ -108,64 +120,62 @@ class TimelineStarter:
         Returns None if the archive has changed meanwhile.
         """
         archive, feed = self._options.archive, self._feed
-        past = predecessor.tail if predecessor else None
         origin = self._new_origin(predecessor)
         # ``is_empty`` raises if the listing is empty only because it does not work.
         tails = [] if catalog.is_empty(archive) else list(catalog.tails(archive))
+        # These are the random IDs of our members' logs, which each upload records.
         store_ids = feed.store_ids()
-        if past is None and any(tail.header.store_ids & store_ids for tail in tails):
-            return None  # The caller's listing has missed a timeline of this store.
-        restored_from = _find_restored_timeline(origin, tails)
-        # A later restore will choose between the new timeline and these: the ones with
-        # our cluster token, or else all.
+        has_own_timeline = any(tail.header.store_ids & store_ids for tail in tails)
+        if has_own_timeline and predecessor is None:
+            return None  # The caller's listing has missed it.
+
+        # A later restore will choose between the new timeline and these alternatives:
+        # the ones with our cluster token, or else all.
         alternatives = [t for t in tails if may_continue(feed, t.header)] or tails
         if alternatives:
             newest = alternatives[0]
-            check_encryption(self._options, past or newest)
+            check_encryption(self._options, predecessor.tail if predecessor else newest)
             # Say that it ends with upload 7 now. If a restore later finds an 8 there,
             # that store ran beside ours, and the user must choose between them.
             origin = replace(origin, seen=(newest.span, newest.number))
+
+        # ``origin.parent`` is the state that the store began with. If we are lost before
+        # our first full backup is uploaded, a restore may replay our entries on that.
+        restored_from = _find_restored_timeline(origin, tails)
         if restored_from is None:
-            # Either the store began empty, which ``Parent()`` stands for, or its first
-            # state is not in this archive, as after a restore from another URL.
+            # ``Parent()`` is the empty store. None means that the state is not in this
+            # archive, as after a restore from another URL.
             began_empty = not feed.start.index
             origin = replace(origin, parent=Parent() if began_empty else None)
-        span = catalog.span_name(catalog.new_timeline(archive), 1)
-        if (started := self._starter.start(span, origin, previous=None)) is None:
+
+        first_span = catalog.span_name(catalog.new_timeline(archive), 1)
+        if (started := self._starter.start(first_span, origin, previous=None)) is None:
             return None
         new, _ = started
-
-        # Tell the operator whatever is unusual about this start.
-        if predecessor is not None:
-            self._warn_of_predecessor(predecessor, new)
-        elif self._uploads.span:
-            self._handle_missing_timeline()
-        elif restored_from and (text := later_writes(origin, restored_from.header)):
-            self._warnings.restored_too_early(text)
-        source = past or restored_from
-        if source and not may_continue(feed, source.header):
-            self._warnings.other_deployment(source, new, feed.deployment.token)
-        self._warn_of_other_family(predecessor, new, alternatives, tails)
+        self._report_past(new, predecessor, restored_from)
+        self._warn_of_other_family(new, predecessor, alternatives, tails)
         return started
+
+    # ----- the family
 
     def _new_origin(self, predecessor: Predecessor | None) -> Origin:
         """Return an origin with the new timeline's family."""
         fresh = Origin(family=secrets.token_hex(8))
         if predecessor is None:
             return self._origin_from_restore() or fresh
-        past, relation = predecessor
+        old, relation = predecessor
         feed = self._feed
         family = choose_family(
             relation,
-            was_forced_here=self._was_forced_in_place_of(past),
+            was_forced_here=self._was_forced_in_place_of(old),
             # Each Raft member adds a random ID to ``store_ids``. With an external log,
             # such as PostgreSQL, all members share one, so the count says nothing.
             has_other_writers=len(feed.store_ids()) > 1 or not feed.has_local_log,
         )
         if family is Family.SAME:
-            return Origin(family=past.header.origin.family)
+            return Origin(family=old.header.origin.family)
         if family is Family.SUCCESSOR:
-            return replace(fresh, succeeds=past.header.origin.family)
+            return replace(fresh, succeeds=old.header.origin.family)
         return fresh
 
     def _origin_from_restore(self) -> Origin | None:
@@ -189,6 +199,24 @@ class TimelineStarter:
             return False
         return self._start_check.is_overruled(old)
 
+    # ----- warnings
+
+    def _report_past(
+        self, new: Tail, predecessor: Predecessor | None, restored_from: Tail | None
+    ) -> None:
+        """Warn of anything unusual about the timeline that has this store's past."""
+        origin = new.header.origin
+        if predecessor is not None:
+            self._warn_of_predecessor(new, predecessor)
+        elif self._uploads.span:  # We have uploaded before, yet found no timeline.
+            self._handle_missing_timeline()
+        elif restored_from and (text := later_writes(origin, restored_from.header)):
+            # The store that we were restored from has gone on writing.
+            self._warnings.restored_too_early(text)
+        old = predecessor.tail if predecessor else restored_from
+        if old and not may_continue(self._feed, old.header):
+            self._warnings.other_deployment(old, new, self._feed.deployment.token)
+
     def _handle_missing_timeline(self) -> None:
         """React to an archive that lacks the timeline that we last uploaded to.
 
@@ -200,19 +228,20 @@ class TimelineStarter:
             self._backlog.keep_after = self._uploads.index
         self._warnings.missing_timeline(self._uploads.span)
 
-    def _warn_of_predecessor(self, predecessor: Predecessor, new: Tail) -> None:
-        past, relation = predecessor
+    def _warn_of_predecessor(self, new: Tail, predecessor: Predecessor) -> None:
+        old, relation = predecessor
         if relation is Relation.DIVERGED:
-            self._warnings.diverged(past, new, self._backlog.own_revision_max)
+            self._warnings.diverged(old, new, self._backlog.own_revision_max)
         elif relation is Relation.UNKNOWN:
-            self._warnings.unknown_past(past, new)
+            self._warnings.unknown_past(old, new)
         elif relation is not Relation.CONTIGUOUS:
-            self._warnings.gap(past, new)
+            # It has our own entries, but they do not lead up to the new timeline.
+            self._warnings.gap(old, new)
 
     def _warn_of_other_family(
         self,
-        predecessor: Predecessor | None,
         new: Tail,
+        predecessor: Predecessor | None,
         alternatives: list[Tail],
         tails: list[Tail],
     ) -> None:
@@ -220,10 +249,11 @@ class TimelineStarter:
         # Pass all timelines, because any of them can link two families.
         family_of = families_of_tails([*tails, new])
         skipped = {family_of[new.timeline]}
-        # ``_warn_of_predecessor`` has already named a DIVERGED timeline. For an UNKNOWN
-        # one, it has only raised the metric of gaps, which must not rise twice.
         if predecessor and predecessor.relation is Relation.DIVERGED:
+            # ``_warn_of_predecessor`` has already told the operator of this family.
             skipped.add(family_of.get(predecessor.tail.timeline, ""))
+        # The warning of an UNKNOWN predecessor does not mention ``--timeline``, so we
+        # still warn. But it has raised the metric of gaps, which must not rise twice.
         is_counted = (
             predecessor is not None and predecessor.relation is Relation.UNKNOWN
         )

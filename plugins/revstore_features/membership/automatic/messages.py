@@ -112,7 +112,10 @@ class Query(msgspec.Struct, frozen=True):
     A receiver with a different token sends no report.
     """
     urls: tuple[str, ...] = ()
-    """The sender's peer URLs, which the receiver adds to its own surveys."""
+    """The sender's peer URLs.
+
+    A receiver that is not a member yet adds them to its own surveys.
+    """
     member_id: int = 0
     """The sender's ID if it is a running member; see ``Report.rejects_sender``."""
     proposal: Proposal | None = None
