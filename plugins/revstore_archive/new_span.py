@@ -140,29 +140,34 @@ class SpanStarter:
         return header.with_recoveries(self._feed.recoveries())
 
     def _origin_of_first_span(self, origin: Origin, backup: PendingBase) -> Origin:
-        """Record where the store's archive begins, and if it can do without the base.
+        """Record whether the store can be restored before its first base is uploaded.
 
         Store B is restored from A's revision 100, which is B's ``origin.parent``. B
         uploads its writes 101 to 105, and is lost before its base is complete. Those
         writes can still be restored: restore A's revision 100 again, and replay them on
         that (``reader.py``). The same works for a store that began empty.
 
-        That is right only if the span begins with B's very first write. So a reader
-        does it only if we set the parent's ``is_start`` or ``jumped_to`` here.
+        A restore does that only if we set the parent's ``is_start`` or ``jumped_to``.
         """
         revision = backup.stream.position.revision
         origin = replace(origin, first_revision=revision)
         precedes_all_writes = backup is self._startup and self._feed.is_new
         if not precedes_all_writes:
+            # The base is at 102, say. Neither A's archive nor B's segments have B's
+            # writes 101 and 102, so only the base will do.
             return origin
         parent = origin.parent
         if parent and parent.revision == revision:
+            # The base is at 100, so it holds just what B was restored to.
             return replace(origin, parent=replace(parent, is_start=True))
-        # B's restore may have raised the revision from 100 to 1000, as etcd's
-        # --bump-revision does. A reader can repeat that, but it then also clears the
-        # NOSPACE alarms. An older release's restore kept them, so it cannot be repeated.
+        # With a parent, the base is at 1000, say, although no client has written. So B's
+        # restore has raised the revision, as etcd's --bump-revision does, and the next
+        # restore must raise it too. ``Replayer.repeat_restore`` does that, but always
+        # clears the NOSPACE alarms as well. If B's restore kept them, as an older
+        # release's did, B's writes would be replayed on a different state.
         if parent and parent.drops_nospace:
             parent = replace(parent, jumped_to=revision)
+        # With a parent or without, B's own writes begin after the base's revision.
         return replace(origin, revision=revision, parent=parent)
 
     def _check_conditional_writes(self, first: Tail) -> None:
