@@ -142,33 +142,39 @@ class SpanStarter:
     def _origin_of_first_span(self, origin: Origin, backup: PendingBase) -> Origin:
         """Record whether the store can be restored before its first base is uploaded.
 
-        Store B is restored from A's revision 100, which is B's ``origin.parent``. B
-        uploads its writes 101 to 105, and is lost before its base is complete. Those
-        writes can still be restored: restore A's revision 100 again, and replay them on
-        that (``reader.py``). The same works for a store that began empty.
+        Store B is restored from A's revision 100, and takes the writes 101 to 105. It
+        uploads them at once, but is lost while its large base is still on the way. A
+        later restore can do without that base: it restores A's revision 100 again, and
+        replays the five writes. ``origin.parent`` tells it so.
 
-        A restore does that only if we set the parent's ``is_start`` or ``jumped_to``.
+        That needs every write of B in the segments, which begin where the base is:
+
+        ======================================  ======================================
+        the base is at                          a restore without the base
+        ======================================  ======================================
+        102, after B's first writes             is impossible: no segment has those
+        100, where B began                      replays on A's 100 (``is_start``)
+        1000, because B's restore raised the    raises A's 100 to 1000, and replays on
+        revision, like etcd's --bump-revision   that (``jumped_to``)
+        ======================================  ======================================
+
+        A new store is in the second row: its parent is the empty store, at revision 1.
+        The parent is None if A's archive is elsewhere, and only the base will then do.
         """
-        revision = backup.stream.position.revision
-        origin = replace(origin, first_revision=revision)
+        base_revision = backup.stream.position.revision
+        # ``families.py`` compares this with the revision at which A's archive ends.
+        origin = replace(origin, first_revision=base_revision)
         precedes_all_writes = backup is self._startup and self._feed.is_new
         if not precedes_all_writes:
-            # The base is at 102, say. Neither A's archive nor B's segments have B's
-            # writes 101 and 102, so only the base will do.
             return origin
         parent = origin.parent
-        if parent and parent.revision == revision:
-            # The base is at 100, so it holds just what B was restored to.
+        if parent and parent.revision == base_revision:
             return replace(origin, parent=replace(parent, is_start=True))
-        # With a parent, the base is at 1000, say, although no client has written. So B's
-        # restore has raised the revision, as etcd's --bump-revision does, and the next
-        # restore must raise it too. ``Replayer.repeat_restore`` does that, but always
-        # clears the NOSPACE alarms as well. If B's restore kept them, as an older
-        # release's did, B's writes would be replayed on a different state.
+        # The third row. A repeated restore that raises the revision also clears NOSPACE
+        # alarms. An older release's restore kept them, so it cannot be repeated exactly.
         if parent and parent.drops_nospace:
-            parent = replace(parent, jumped_to=revision)
-        # With a parent or without, B's own writes begin after the base's revision.
-        return replace(origin, revision=revision, parent=parent)
+            parent = replace(parent, jumped_to=base_revision)
+        return replace(origin, revision=base_revision, parent=parent)
 
     def _check_conditional_writes(self, first: Tail) -> None:
         """Create segment 0 a second time, which the bucket must refuse."""

@@ -13,8 +13,10 @@ like a lost one. So each timeline begins with a record of where its data came fr
 new one. A restore takes the newest timeline of a family. If there are several families,
 the user must choose with ``--timeline``.
 
-This module fills in the ``Origin``, and warns the operator of an unusual start. It knows
-each existing timeline by its last upload, a ``Tail``.
+This module fills in the ``Origin``, and warns the operator of an unusual start. Inside
+a timeline's folder, the uploads are numbered objects in subfolders, the *spans*. A
+``Tail`` is a timeline's last upload, with its span's path and its number. The ``Feed``
+is the archive's view of the running member.
 """
 
 from __future__ import annotations
@@ -75,7 +77,7 @@ def choose_family(
     =========================  =========================================  =========
     has entries that we lack   --force-new-cluster chose our data         SUCCESSOR
     (DIVERGED)                 otherwise, so one of the two is a copy     NEW
-    is too old to compare      another member may have uploaded it        SAME
+    cannot be compared         another member may have uploaded it        SAME
     (UNKNOWN)                  otherwise                                  NEW
     has only our own entries                                              SAME
     =========================  =========================================  =========
@@ -86,9 +88,9 @@ def choose_family(
     if relation is Relation.DIVERGED:
         return Family.SUCCESSOR if was_forced_here else Family.NEW
     if relation is Relation.UNKNOWN:
-        # Each member records only the uploads that it knows of (``upload_record.py``).
-        # In a cluster, an unknown tail is probably an earlier leader's. A store with a
-        # single member has no other leader, so the tail is probably a copy's.
+        # It ends at entry 100, say. Our log no longer has that entry, and we do not
+        # remember uploading it. In a cluster, an earlier leader probably did. A store
+        # with a single member has no other leader, so a copy of its disk probably did.
         return Family.SAME if has_other_writers else Family.NEW
     return Family.SAME
 
@@ -145,6 +147,7 @@ class TimelineStarter:
         if restored_from is None:
             # ``Parent()`` is the empty store. None means that the state is not in this
             # archive, as after a restore from another URL.
+            # The member had applied no entry when this process started.
             began_empty = not feed.start.index
             origin = replace(origin, parent=Parent() if began_empty else None)
 
@@ -267,5 +270,5 @@ def _find_restored_timeline(origin: Origin, tails: list[Tail]) -> Tail | None:
     """Return the end of the timeline that the store was restored from."""
     if origin.parent is None:
         return None
-    span = origin.parent.span
+    span = origin.parent.span  # Its path begins with that of its timeline.
     return next((tail for tail in tails if span.startswith(tail.timeline)), None)

@@ -227,7 +227,7 @@ class SegmentUploader:
         """Record that the archive has our entries up to the end of ``tail``."""
         state.tail = tail
         self.uploads.confirm(tail.span, tail.header)
-        # Backups expire by an age that each leader counts on from the last header's.
+        # Backups expire by the age in the headers, which each leader continues.
         self._stopwatch.follow(tail.header)
         self._backlog.set_archived(tail.header.end.index)
         # Any later revision that turns up in the archive is not from our uploads.
@@ -278,7 +278,7 @@ class SegmentUploader:
         shows a restore that they are missing.
         """
         number, span = state.tail.number, state.span
-        # Do not move the head back if a later leader has advanced it.
+        # Do not move the head back, if a later leader has written the next segment.
         self._has_conflict |= catalog.is_overtaken(self._archive, span, number + 1)
         try:
             if not self._has_conflict:

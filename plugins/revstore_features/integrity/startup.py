@@ -45,7 +45,7 @@ class ForceCheck(Preparation):
             settings = replace(settings, force_new_cluster=False)
         # A member normally refuses to serve if its archive (the continuous backup) has
         # writes that the member lacks. A new flag shows that the operator gives up
-        # those writes; a leftover flag does not.
+        # those writes (``is_force_chosen``); a leftover flag does not.
         return replace(opening, settings=settings, is_force_chosen=record.is_new)
 
     def on_opened(self) -> None:
