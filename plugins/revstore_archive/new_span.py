@@ -162,7 +162,7 @@ class SpanStarter:
         The parent is None if A's archive is elsewhere, and only the base will then do.
         """
         base_revision = backup.stream.position.revision
-        # ``families.py`` compares this with the revision at which A's archive ends.
+        # A later restore checks with this that B lacks none of A's last writes.
         origin = replace(origin, first_revision=base_revision)
         precedes_all_writes = backup is self._startup and self._feed.is_new
         if not precedes_all_writes:
@@ -170,10 +170,12 @@ class SpanStarter:
         parent = origin.parent
         if parent and parent.revision == base_revision:
             return replace(origin, parent=replace(parent, is_start=True))
-        # The third row. A repeated restore that raises the revision also clears NOSPACE
-        # alarms. An older release's restore kept them, so it cannot be repeated exactly.
+        # The third row. A restore that raises the revision also clears NOSPACE alarms.
+        # B's must have done the same (``drops_nospace``; an older release's did not).
+        # Otherwise a put that B refused under the alarm would succeed in the replay.
         if parent and parent.drops_nospace:
             parent = replace(parent, jumped_to=base_revision)
+        # B's own writes begin after 1000, not after 100.
         return replace(origin, revision=base_revision, parent=parent)
 
     def _check_conditional_writes(self, first: Tail) -> None:

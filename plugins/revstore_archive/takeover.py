@@ -128,15 +128,24 @@ class Takeover:
     def _find_predecessor(
         self, writable: list[Tail], relations: list[Relation]
     ) -> Predecessor | None:
-        """Return the likeliest earlier timeline of this store, if it may have one.
+        """Return the timeline that most likely has this store's past.
 
-        None of ``writable`` can be continued: each is DIVERGED or UNKNOWN.
+        The new timeline records whether it carries that one on, or is a copy's. A later
+        restore goes by that record to choose between them.
+
+        None of ``writable`` can be continued: each is DIVERGED or UNKNOWN. The first
+        row that any timeline matches applies, so proof goes before a guess:
+
+        =================================  ============================================
+        our token, newest, DIVERGED        proves that a copy has written beside us
+        another token, with our entries    proves that the operator changed our token
+        our token, newest, UNKNOWN         has our IDs, but cannot be compared
+        another token, any relation        still has our IDs, so we or a copy wrote it
+        =================================  ============================================
         """
         newest = Predecessor(writable[0], relations[0]) if writable else None
         if newest and newest.relation is Relation.DIVERGED:
             return newest
-        # If the operator has changed our token from "old" to "new", our own entries are
-        # in the timeline of "old", which we may no longer write to.
         foreign = [
             Predecessor(tail, self._matcher.relation(tail))
             for tail in self._matcher.tails()
@@ -152,6 +161,7 @@ class Takeover:
     ) -> tuple[Tail, PendingBase] | None:
         """Start the next span of this store's own timeline."""
         header = tail.header
+        # Backups expire by the timeline's age, which the new span must continue.
         self._stopwatch.follow(header)
         # The old span ends with upload 7. A copy of this store could still add its own
         # 8, so take that number with an empty upload, a "seal". Leave a DAMAGED span
