@@ -275,9 +275,10 @@ def read_marks(archive: Archive, span: str) -> list[int]:
 def is_overtaken(archive: Archive, span: str, number: int) -> bool:
     """Return whether the head shows that another leader has written segment ``number``.
 
-    Pass the number of a segment that the caller has just written, or will write next.
-    Say that is 8. The caller itself has put at most 7 in the head. So if the head says
-    8 or more, another leader has been there, and the caller must stop.
+    A successful upload does not prove that the caller is still the leader. Say that it
+    pauses after segment 7. A new leader uploads 8 and 9, merges them into one object,
+    and deletes them. The caller's own 8 then succeeds, because the name is free again.
+    But the caller has put at most 7 in the head, so a head of 8 or more gives that away.
     """
     return read_head(archive, span, []) >= number
 
@@ -338,8 +339,9 @@ def _parent_as_base(archive: Archive, span: str) -> list[BaseHeader]:
     except DamagedObjectError:
         return []
     parent = start.origin.parent
-    # If B had written 51 to 55 before it began to archive, neither the parent nor the
-    # segments would have those. A leader sets one of these fields only if it did not.
+    # If B took the writes 51 to 55 before it began to archive, neither the parent nor
+    # the segments have those. So B must have recorded that its segments begin with its
+    # first write: at 51 (``is_start``), or later if its restore raised the revision.
     begins_with_parent = parent is not None and (parent.is_start or parent.jumped_to)
     if not begins_with_parent:
         return []

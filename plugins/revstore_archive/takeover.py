@@ -128,24 +128,20 @@ class Takeover:
     def _find_predecessor(
         self, writable: list[Tail], relations: list[Relation]
     ) -> Predecessor | None:
-        """Return the timeline that most likely has this store's past.
+        """Return the existing timeline that the new one should be compared with.
 
-        The new timeline records whether it carries that one on, or is a copy's. A later
-        restore goes by that record to choose between them.
+        A later restore will find both, and must know whether they are one store's. If
+        the old one has writes that we lack, they are not, and the user must choose. If
+        it has only our own entries, the restore can simply take the new one.
 
-        None of ``writable`` can be continued: each is DIVERGED or UNKNOWN. The first
-        row that any timeline matches applies, so proof goes before a guess:
-
-        =================================  ============================================
-        our token, newest, DIVERGED        proves that a copy has written beside us
-        another token, with our entries    proves that the operator changed our token
-        our token, newest, UNKNOWN         has our IDs, but cannot be compared
-        another token, any relation        still has our IDs, so we or a copy wrote it
-        =================================  ============================================
+        So a timeline with writes that we lack comes first: overlooking it would let a
+        restore drop those writes without asking. None of ``writable`` can be continued.
         """
         newest = Predecessor(writable[0], relations[0]) if writable else None
         if newest and newest.relation is Relation.DIVERGED:
             return newest
+        # Next comes one that is surely ours. If the operator has changed our token from
+        # "old" to "new", that is the timeline of "old", which we may no longer write to.
         foreign = [
             Predecessor(tail, self._matcher.relation(tail))
             for tail in self._matcher.tails()
@@ -154,6 +150,7 @@ class Takeover:
         for candidate in foreign:
             if candidate.relation.is_own:
                 return candidate
+        # The rest cannot be shown to be ours, but have our IDs. Prefer our own token.
         return newest or next(iter(foreign), None)
 
     def _start_after_gap(
