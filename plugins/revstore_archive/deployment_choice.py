@@ -177,8 +177,9 @@ def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) 
     """Raise ConfigError if the newest store ran elsewhere, and an older one ran here.
 
     Two timelines have our token. The older was written at our peer URL, 10.0.0.1, and
-    the newer at 10.0.0.9. The newer may be a test that was given production's token, or
-    production itself after a move. Only the user knows which.
+    the newer at 10.0.0.9, by a store that was created or restored there. That may be a
+    drill that was given production's token, or production's replacement. Only the user
+    knows which.
     """
     candidates = [
         (s.timeline, s.last) for s in spans if s.last and _may_be_meant(s, target)
@@ -193,6 +194,9 @@ def _check_one_place(spans: list[Span], deployment: Deployment, target: Target) 
         return
     own_name, own = written_here[-1]
     newest_name, newest = candidates[-1]
+    # ``store_ids`` are random IDs in the members' logs, which a restore does not keep.
+    # Shared ones mean that the disks have moved or were copied. ``families.py`` deals
+    # with that case.
     is_same_store = own_name == newest_name or own.store_ids & newest.store_ids
     # An unrecorded timeline does not say where it ran.
     if newest.deployment and not is_same_store:

@@ -134,12 +134,12 @@ class Takeover:
         the old one has writes that we lack, they are not, and the user must choose. If
         it has only our own entries, the restore can simply take the new one.
 
-        So a timeline with writes that we lack comes first: overlooking it would let a
-        restore drop those writes without asking. None of ``writable`` can be continued.
+        The timeline that matters most is the newest with our token, because a restore
+        would have taken that one until now. None of ``writable`` can be continued.
         """
         newest = Predecessor(writable[0], relations[0]) if writable else None
         if newest and newest.relation is Relation.DIVERGED:
-            return newest
+            return newest  # A restore must not drop its writes without asking.
         # Next comes one that is surely ours. If the operator has changed our token from
         # "old" to "new", that is the timeline of "old", which we may no longer write to.
         foreign = [

@@ -65,7 +65,9 @@ class ChangeHandler:
     def handle(self, own: Report, proposal: Proposal, *, may_promote: bool) -> str:
         """Begin a change, or return the reason against it. ``own`` is our report.
 
-        ``may_promote`` is False while ``agent`` holds promotions back.
+        ``may_promote`` is False while the leader's archive, its continuous backup, still
+        describes a store with one member. If the leader lost its disk then, it would
+        restore that backup as a second cluster, beside the voters that we had promoted.
         """
         change = proposal.change
         if not own.is_leader:
