@@ -1,4 +1,13 @@
-"""The interface to a data directory's notes and sizes; see ``notes``."""
+"""What a member does with its data directory, apart from using its log and backend.
+
+It is an interface, so that the simulator can run the same code without a disk.
+
+- A *note* is a small file beside the log and the backend, such as the list of the peers'
+  URLs. It stays readable when those two are damaged.
+- A damaged member repairs itself in three steps. It checks that the disk has room, moves
+  its files to the subdirectory ``damaged``, and starts with a new log to take a peer's
+  data.
+"""
 
 from __future__ import annotations
 
@@ -37,10 +46,16 @@ class Files(Protocol):
         """Return whether the directory has no member's data. It may still have notes."""
 
     def is_set_aside(self) -> bool:
-        """Return whether a repair has begun to move the log, but not replaced it."""
+        """Return whether the old log is moved, or partly moved, and no new one exists.
+
+        A start that finds this must go on with the repair that a crash has interrupted.
+        """
 
     def set_aside(self, *, keep_log: bool) -> None:
-        """Move the backend, and optionally the log, to the subdirectory ``damaged``."""
+        """Move the backend and the log to the subdirectory ``damaged``.
+
+        ``keep_log`` is for a member whose log is intact, and moves only the backend.
+        """
 
     def drop_damaged(self) -> None:
         """Delete the subdirectory ``damaged``."""
