@@ -250,8 +250,9 @@ class BaseUploader:
         """
         last = self._upload_to(state, index)
         head = catalog.read_head(self._archive, state.span, problems=[])
-        # A merge may have freed the name of the other's segment 8, so that ours was
-        # accepted. The span's ``head``, a recent segment's number, is then beyond ours.
+        # Our 8 is not refused if the copy has since merged its 8 and 9 into one object,
+        # and deleted them. But before that, it has written 9 into the *head*, a small
+        # object with a recent segment's number. We have written at most 8 there.
         if last is None or head > state.tail.number:
             raise ConflictError("another member or span has taken over")
         return last.header.time_us if last.header.end.index == index else 0

@@ -154,14 +154,14 @@ class Findings(NamedTuple):
     other_has_extra_writes: bool = False
     """The other branch has acknowledged writes that this member lacks."""
     chosen_at: float = 0.0
-    """The Unix time at which an operator last chose our branch, or 0 for never."""
+    """The Unix time at which an operator last forced our branch, or 0 for never."""
     other_chosen_at: float = 0.0
     """The same for the other branch, or the time of the restore that created it.
 
     Suppose that this store was down, and was replaced with one restored from its
     archive. The restore counts as a choice of the replacement, so this store must not
-    simply come back. Our own restore, if any, does not count in ``chosen_at``: the
-    branches that we meet have split off after it, so it is never the later choice.
+    simply come back. If this store was once restored itself, that does not count for
+    it: it looks only for branches that began after its own, so theirs is the later time.
     """
 
 
