@@ -14,6 +14,7 @@ import msgspec
 
 from revstore.interfaces.wal import Wal
 from revstore_member.replica.space import downtime
+from revstore_member.replica.space.downtime import Elapsed
 from revstore_member.replica.startup.checksum_line import ChecksumLine
 from revstore_member.state.mvcc.store import Store
 
@@ -31,6 +32,8 @@ class _Saved(msgspec.Struct):
     applied_term: int
     clocks: downtime.Clocks
     ages: Sequence[Age]
+    longest_gaps_s: dict[int, float]
+    """By revision, the time that its age leaves out; see ``downtime``."""
 
 
 class RetentionFile:
@@ -39,9 +42,11 @@ class RetentionFile:
     def __init__(self, directory: Path, ids: Sequence[int], store: Store) -> None:
         """``ids`` tell the member's log from any other, such as a restored one."""
         self._path = directory / FILE_NAME
-        # A copy of the directory has the same IDs, but its history may go another way.
-        self._owner = (*ids, directory.stat().st_ino)
+        self._owner = tuple(ids)
         self._store = store
+        self._opened = downtime.read_clocks()
+        self._loaded: dict[int, Elapsed] = {}
+        """The age of each loaded sample at that time, by revision."""
 
     def load(self, wal: Wal) -> list[Age]:
         """Return the samples with their present ages. Raises: StorageError.
@@ -58,8 +63,10 @@ class RetentionFile:
             with suppress(OSError):
                 self._path.unlink()
             return []
-        passed_s = downtime.elapsed_s(saved.clocks, downtime.read_clocks())
-        return [(age_s + passed_s, revision) for age_s, revision in saved.ages]
+        for age_s, revision in saved.ages:
+            age = Elapsed(age_s, saved.longest_gaps_s.get(revision, 0.0))
+            self._loaded[revision] = age.extend(saved.clocks, self._opened)
+        return [(age.counted_s, revision) for revision, age in self._loaded.items()]
 
     def _has_history_of(self, saved: _Saved, wal: Wal) -> bool:
         """Return False if older data has been put back beside the file."""
@@ -72,8 +79,14 @@ class RetentionFile:
         """Return the content for ``write``."""
         store = self._store
         clocks = downtime.read_clocks()
+        # A clock that was ahead at the start may have been corrected since.
+        gaps_s = {
+            revision: self._loaded[revision].extend(self._opened, clocks).longest_gap_s
+            for _, revision in ages
+            if revision in self._loaded
+        }
         saved = _Saved(
-            self._owner, store.applied_index, store.applied_term, clocks, ages
+            self._owner, store.applied_index, store.applied_term, clocks, ages, gaps_s
         )
         return ChecksumLine.DECIMAL.add(msgspec.json.encode(saved))
 

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from revstore_member.replica.space import downtime
-from revstore_member.replica.space.downtime import Clocks, elapsed_s
+from revstore_member.replica.space.downtime import Clocks, Elapsed
 from revstore_member.replica.space.retention_file import FILE_NAME
 from tests.support.members.fixtures import make_cluster
 from tests.support.members.virtual_shell import VirtualShell
@@ -56,13 +56,43 @@ def write(shell):
 )
 def test_only_certain_time_counts(later, expected):
     """The rows of the table, with a system clock that has stepped either way."""
-    assert elapsed_s(Clocks(1000, 500, "a"), later) == expected
+    assert Elapsed(0).extend(Clocks(1000, 500, "a"), later).counted_s == expected
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_steady", [True, False])
-@pytest.mark.parametrize("seed", range(2))
-def test_restarts_and_clock_steps(shell, seed, is_steady):
+def test_machine_that_is_mostly_off(shell):
+    """It boots for one short run in each retention period."""
+    revisions = []
+    for _ in range(5):
+        shell.machine.booted_at = shell.clock.time - 1
+        store = shell.serve(backend="lmdb", **SETTINGS).store
+        shell.advance(5.0)
+        revisions.append(write(shell))
+        shell.close()
+        shell.clock.time += RETENTION_S
+    assert store.compact_revision == revisions[-3]
+
+
+@pytest.mark.slow
+def test_clock_that_is_ahead_at_every_boot(shell):
+    """It is corrected during each run, as with a hardware clock in another time zone."""
+    for _ in range(4):
+        shell.machine.booted_at = shell.clock.time - 1
+        shell.machine.error_s = YEAR_S
+        store = shell.serve(backend="lmdb", **SETTINGS).store
+        write(shell)
+        shell.advance(5.0)
+        shell.machine.error_s = 0
+        shell.close()
+        shell.clock.time += 2
+    assert store.compact_revision == -1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "error_s"), list(enumerate([0, 0, -YEAR_S, YEAR_S, 90]))
+)
+def test_restarts_and_clock_steps(shell, seed, error_s):
     """No run lasts for the retention. Old history goes, and young history never does."""
     random = Random(seed)
     written_at = {}
@@ -73,13 +103,13 @@ def test_restarts_and_clock_steps(shell, seed, is_steady):
             shell.advance(5.0)
             ages = {each: shell.clock.time - at for each, at in written_at.items()}
             assert ages.get(store.compact_revision, YEAR_S) >= RETENTION_S
-        if is_steady:
+        if not error_s:
             kept = [age for each, age in ages.items() if each > store.compact_revision]
             assert max(kept) < 2 * RETENTION_S
         random.choice([shell.close, shell.crash])()
         shell.clock.time += random.choice([1, 30])
-        if not is_steady:
-            shell.machine.error_s = random.choice([0, -YEAR_S, YEAR_S, 90])
+        if error_s:
+            shell.machine.error_s = random.choice([0, error_s])
             if random.random() < 0.3:
                 shell.machine.booted_at = shell.clock.time - 1
     assert store.compact_revision > 1
@@ -110,7 +140,7 @@ def test_new_leaders_continue_the_clock(make_cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("origin", ["own", "other store", "copy", "rolled back"])
+@pytest.mark.parametrize("origin", ["own", "moved", "other store", "rolled back"])
 def test_file_from_another_history_compacts_nothing(shell, tmp_path, origin):
     """The other history has had the same revisions, and for long enough."""
     ours = shell.path
@@ -123,8 +153,8 @@ def test_file_from_another_history_compacts_nothing(shell, tmp_path, origin):
         shell.close()
 
     run(ours, 1)
-    theirs = ours if origin in ("own", "rolled back") else tmp_path / "theirs"
-    shutil.copytree(ours, tmp_path / ("theirs" if origin == "copy" else "backup"))
+    theirs = tmp_path / "theirs" if origin == "other store" else ours
+    shutil.copytree(ours, tmp_path / "backup")
     run(theirs, 3, unix_time=2.0, **SETTINGS)
     content = (theirs / FILE_NAME).read_bytes()
     shell.clock.time += 2 * RETENTION_S
@@ -134,6 +164,8 @@ def test_file_from_another_history_compacts_nothing(shell, tmp_path, origin):
     run(ours, 5)
     if theirs != ours:
         (ours / FILE_NAME).write_bytes(content)
+    if origin == "moved":  # As a build cache does before each run.
+        shell.path = shutil.copytree(ours, tmp_path / "moved")
     store = shell.serve(backend="lmdb", **SETTINGS).store
     shell.advance(10.0)
-    assert store.compact_revision == (5 if origin == "own" else -1)
+    assert store.compact_revision == (5 if origin in ("own", "moved") else -1)
