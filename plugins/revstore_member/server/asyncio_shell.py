@@ -53,6 +53,7 @@ from revstore_member.replica.startup.neighbors import check_no_store_nearby
 from revstore_member.replica.startup.start import JoinInfo, Start
 from revstore_member.server.apply_rules import RulesMonitor
 from revstore_member.server.background import start_task
+from revstore_member.server.consent_repeats import repeat_consent
 from revstore_member.server.etcd import peering_class
 from revstore_member.server.messenger import PeerMessenger
 from revstore_member.server.old_releases import ReleaseCheck, serve_program
@@ -201,6 +202,8 @@ class AsyncNode:
         monitor = RulesMonitor(replica, self._releases)
         await self._announce(monitor)
         self._run_until_closed(monitor.run())
+        if replica.consent.is_given:
+            self._run_until_closed(repeat_consent(replica))
         replica.events.members_changed.add(self._save_contacts)
         self._save_contacts()
         self._has_started = True

@@ -36,6 +36,15 @@ def announce(
     if replica.cluster.member(replica.member_id) is None or is_current:
         done()
         return
+    publish(replica, lambda _: done(), rules)
+
+
+def publish(
+    replica: Replica,
+    done: Callable[[bool], None],
+    rules: Announcement.Rules = Announcement.UNCHANGED,
+) -> None:
+    """Propose this member's attributes, and call ``done`` with whether that worked."""
     request = Announcement(
         member_ID=replica.member_id, member_attributes=_attributes(replica), rules=rules
     )
@@ -43,7 +52,7 @@ def announce(
     def on_result(result: ApplyResult | Exception) -> None:
         if isinstance(result, Exception):
             LOG.warn("failed to publish member attributes", error=f"{result}")
-        done()
+        done(not isinstance(result, Exception))
 
     replica.proposer.propose_internal(Tag.CLUSTER_MEMBER_ATTR_SET, request, on_result)
 
