@@ -259,7 +259,7 @@ class Assembly(ABC):
             members=self.member_summary,
         )
         self.store.flushes.room.use(self.reserve.measure_room_for_moves)
-        self.entry_intake = EntryIntake(self.reserve)
+        self.entry_intake = EntryIntake(self.reserve, self.view, self.progress)
 
     def _limit_inbox(self, parts: Parts) -> Inbox:
         if parts.volumes is None:
@@ -343,6 +343,7 @@ class Assembly(ABC):
             flusher=self.flusher,
             fail=self.fail,
         )
+        self.consent = Consent(self.settings, self.member_id, self.cluster)
         self.relief = Relief(
             shell=self.shell,
             store=self.store,
@@ -350,6 +351,8 @@ class Assembly(ABC):
             lifecycle=self.lifecycle,
             volumes=parts.volumes,
             reserve=self.reserve,
+            space=self.space,
+            consent=self.consent,
             alarm=self.space_alarm,
             log_appender=self.log_appender,
             flusher=self.flusher,
@@ -390,7 +393,6 @@ class Assembly(ABC):
             view=self.view,
             proposer=self.proposer,
         )
-        self.consent = Consent(self.settings, self.member_id, self.cluster)
         self.space_warning = SpaceWarning(
             settings=self.settings,
             mode=self.mode,

@@ -16,6 +16,7 @@ from revstore.common import logs
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore_member.replica.damage.files import Files
+from revstore_member.replica.member_state import ApplyProgress, ConsensusView
 from revstore_member.replica.space.budget import FULL_BYTES, Budget
 from revstore_member.replica.space.reserve import Reserve
 from revstore_member.replica.storage.snapshot_inbox import Inbox, Spool
@@ -36,8 +37,12 @@ REMEDY = "free up space on this member's volume, or enlarge it"
 class EntryIntake:
     """Drops other members' entries while the log has no room for them."""
 
-    def __init__(self, reserve: Reserve) -> None:
+    def __init__(
+        self, reserve: Reserve, view: ConsensusView, progress: ApplyProgress
+    ) -> None:
         self._reserve = reserve
+        self._view = view
+        self._progress = progress
         self._budget = reserve.budget
         self._admitted_bytes = 0
         """Since ``_budget`` was measured."""
@@ -52,7 +57,9 @@ class EntryIntake:
             self._admitted_bytes = 0
         budget = self._budget
         is_in_reserve = self._reserve.room_bytes < budget.unflushed_bytes
-        is_ahead = budget.unapplied_bytes > UNAPPLIED_BYTES_MAX
+        # Uncommitted entries stay unapplied until a later one commits or replaces them.
+        is_applying = self._progress.applied < self._view.commit
+        is_ahead = is_applying and budget.unapplied_bytes > UNAPPLIED_BYTES_MAX
         if message.type is MessageType.APP and is_in_reserve and is_ahead:
             return False
         size = self._admitted_bytes + sum(len(entry.data) for entry in message.entries)

@@ -15,7 +15,9 @@ from revstore.interfaces.consensus import Consensus
 from revstore_member.replica.member_state import Lifecycle
 from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.space.alarm import SpaceAlarm
+from revstore_member.replica.space.consent import Consent
 from revstore_member.replica.space.defragmentation import Defragmentation
+from revstore_member.replica.space.quota import Space
 from revstore_member.replica.space.reserve import Reserve
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.storage.flusher import Flusher
@@ -43,6 +45,8 @@ class Relief:
         lifecycle: Lifecycle,
         volumes: Volumes | None,
         reserve: Reserve,
+        space: Space,
+        consent: Consent,
         alarm: SpaceAlarm,
         log_appender: LogAppender,
         flusher: Flusher,
@@ -55,6 +59,8 @@ class Relief:
         self._lifecycle = lifecycle
         self._volumes = volumes
         self._reserve = reserve
+        self._space = space
+        self._consent = consent
         self._alarm = alarm
         self._log_appender = log_appender
         self._flusher = flusher
@@ -75,8 +81,13 @@ class Relief:
         if self._reserve.is_short:
             self._shorten_log()
             self._settle(now)
-        if self._alarm.is_raised:
+        if self._alarm.is_raised or self._is_about_to_refuse():
             self.merge_compacted_rows()
+
+    def _is_about_to_refuse(self) -> bool:
+        """A write through this member would bring back an alarm that a peer has cleared."""
+        # With everyone's consent, ``when_full`` merges by itself.
+        return not self._space.has_ample_room(0) and not self._consent.is_unanimous()
 
     def end_growing_views(self) -> None:
         """Close the backups that would fill the disk. Call this after each flush.

@@ -107,8 +107,11 @@ class Reserve:
         """Return a lower bound: what was logged after a still unapplied entry."""
         ends = self._log_ends
         logged = self._log_appender.bytes
+        last_index = self._wal.last_index()
+        while ends and ends[-1][0] > last_index:
+            ends.pop()  # A new leader has replaced these entries.
         if not ends or ends[-1][1] < logged:
-            ends.append((self._wal.last_index(), logged))
+            ends.append((last_index, logged))
         while ends and ends[0][0] <= self._progress.applied:
             ends.popleft()
         return logged - ends[0][1] if ends else 0

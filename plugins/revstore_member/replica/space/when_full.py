@@ -317,7 +317,7 @@ class WhenFull:
             LOG.info(
                 "discarded the oldest history to make room",
                 revision=target,
-                revisions_kept=store.revision - target,
+                current_revision=store.revision,
                 limit=limit,
             )
         return None

@@ -158,3 +158,16 @@ def test_write_after_disarming_succeeds_on_a_member_that_lags(tmp_path):
         cluster.heal()
         assert alarms(follower)
         follower.write(b"key")
+
+
+def test_alarm_does_not_return_through_another_member(tmp_path):
+    """That member has refused nothing, but its compacted rows still fill its quota."""
+    backends = {"a": "lmdb", "b": "rocksdb", "c": "lmdb"}
+    with VirtualCluster(tmp_path, 3, backends, quota_bytes=QUOTA) as cluster:
+        leader = cluster.elect("a")
+        changes = record_alarm_changes(leader)
+        fill(leader, VALUE_BYTES)
+        delete_and_compact(leader)
+        cluster.until(lambda: not alarms(leader))
+        assert isinstance(put(cluster["b"], size=VALUE_BYTES), bytes)
+        assert changes == ["ACTIVATE", "DEACTIVATE"]

@@ -6,8 +6,9 @@ import pytest
 
 from revstore import errors
 from revstore.errors import StorageError
-from revstore.proto.rpc_pb2 import NOSPACE, DeleteRangeRequest
+from revstore.proto.rpc_pb2 import NOSPACE, DeleteRangeRequest, PutRequest
 from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.space.intake import UNAPPLIED_BYTES_MAX
 from tests.plugins.member.space.filling import (
     alarms,
     delete_and_compact,
@@ -164,3 +165,26 @@ def test_follower_that_has_missed_too_much_stays_behind(tmp_path, needs):
         (disk / "neighbor").unlink()
         catch_up(cluster)
         cluster.until(lambda: not alarms(leader))
+
+
+def test_deposed_leader_at_the_reserve_catches_up(tmp_path):
+    """Its log is far ahead with writes that never commit, so waiting frees nothing."""
+    with cluster_with_small_member(tmp_path, "tmpfs", 120) as (cluster, disk):
+        old = cluster["c"]
+        cluster["a"].replica.consensus.transfer_leader(old.id)
+        cluster.until(lambda: old.replica.is_leader)
+        cluster.advance(0.2)
+        cluster.partition("c")
+        for _ in range(3):
+            for _ in range(12):
+                old.call("KV/Put", PutRequest(key=b"lost", value=bytes(VALUE_BYTES)))
+            cluster.advance(0.1)
+        assert old.replica.reserve.budget.unapplied_bytes > UNAPPLIED_BYTES_MAX
+        leave_free(disk / "neighbor", 24 << 20)
+        cluster.until(lambda: cluster["a"].replica.leader not in (0, old.id))
+        cluster["a"].write(b"kept")
+        cluster.heal()
+        catch_up(cluster)
+        cluster.advance(10)
+        assert not alarms(cluster["a"])
+        old.write(b"again")
