@@ -77,6 +77,8 @@ def describe(directory: Path) -> dict[str, str]:
             f"other programs write to this disk {writes:,.0f} times a second, which "
             "the disk writes per put include"
         )
+    if kernels.status() != kernels.IN_USE:
+        warnings.append("revstore ran without its compiled kernels, so it was slower")
     if warnings:
         details["warning"] = "; ".join(warnings)
     return details

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
+from revstore.common.environment import without_settings
 from revstore.common.ports import reserve_port
 from revstore.proto import rpc_pb2
 from revstore_bench import cgroups
@@ -75,6 +76,7 @@ class BenchServer:
                 [*self._launcher, *self._command],
                 stdout=out,
                 stderr=out,
+                env=without_settings(),
                 start_new_session=True,
             )
         self.pid = self._process.pid
@@ -244,7 +246,9 @@ def run_command(arguments: Sequence[str], pids: list[int]) -> str:
     """Run a revstore command, listing it in ``pids`` meanwhile; return its output."""
     pipe = subprocess.PIPE
     command = [*REVSTORE, *arguments]
-    with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
+    with subprocess.Popen(
+        command, stdout=pipe, stderr=pipe, text=True, env=without_settings()
+    ) as process:
         pids.append(process.pid)
         output, errors = process.communicate()
         pids.remove(process.pid)

@@ -21,6 +21,24 @@ HELP = {
     "csv": "Write all figures as CSV.",
     "guide": "Write recommendations as Markdown, with plots.",
 }
+PARQUET_MAGIC = b"PAR1"
+
+
+class ReportFile(options.NewFile):
+    """A file for a report. ``--csv a.parquet b.parquet`` must not cost the results."""
+
+    def convert(self, value: Any, *args: Any, **kwargs: Any) -> Path:
+        path = super().convert(value, *args, **kwargs)
+        if path.suffix == ".parquet" or _has_results(path):
+            self.fail(f"{path} is for results; give the report a file of its own")
+        return path
+
+
+def _has_results(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(PARQUET_MAGIC)) == PARQUET_MAGIC
 
 
 class Forms(msgspec.Struct, frozen=True):
@@ -55,8 +73,9 @@ class Forms(msgspec.Struct, frozen=True):
 
 
 def form_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    kind = ReportFile(dir_okay=False)
     for name, text in reversed(HELP.items()):
-        command = click.option(f"--{name}", type=options.NEW_FILE, help=text)(command)
+        command = click.option(f"--{name}", type=kind, help=text)(command)
     return command
 
 

@@ -59,7 +59,8 @@ def record(source: tuple[str, ...], seconds: float, names: bool, out: Path) -> N
 
     The server is revstore or etcd. A program needs no change, and is recorded until it
     ends, by Ctrl-C if need be. The file keeps reads, writes and unlike prefixes apart.
-    It has no keys or values, and lists what had to be assumed. Pass it to advise or compare as --workload.
+    It has no keys or values, and lists what had to be assumed. Pass it to advise or
+    compare as --workload.
     """
     _check_output(out)
     status = 0

@@ -3,6 +3,7 @@
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -11,14 +12,18 @@ import psutil
 import pytest
 
 from revstore.cli.main import main
+from revstore.common import kernels
 from revstore.errors import UsageError
-from revstore_bench import directories
+from revstore_bench import directories, findings, host
 from revstore_bench.aged import AgedBenchmark
-from revstore_bench.commands import bench
+from revstore_bench.commands import bench, forms
 from revstore_bench.interrupts import signals_as_ctrl_c
 from revstore_bench.mounts import Mount
-from revstore_bench.results import load
+from revstore_bench.results import Run, load, save
 from revstore_bench.runner import run_all
+from revstore_bench.servers import BenchCluster
+from revstore_bench.subjects import parse_subject
+from tests.support.bench_results import builtin, compared
 
 
 @pytest.fixture
@@ -85,6 +90,44 @@ def test_a_bad_output_is_refused_before_measuring(
     Path("file").touch()
     assert main(["bench", *command.split(), "file/new/out"]) == 2
     assert "cannot write to file/new/out" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("form", forms.HELP)
+@pytest.mark.parametrize("name", ["local.parquet", "local"])
+def test_a_report_never_replaces_results(form, name, tmp_path, monkeypatch, capsys):
+    """Like ``--json``, the option looks as if it took no file."""
+    monkeypatch.chdir(tmp_path)
+    run = Run({}, compared(builtin("ycsb-b"), {"lmdb": 1000}))
+    for path in name, "cloud.parquet":
+        save(run, Path(path))
+    saved = Path(name).read_bytes()
+    assert main(["bench", "report", f"--{form}", name, "cloud.parquet"]) == 2
+    assert "a file of its own" in capsys.readouterr().err
+    assert Path(name).read_bytes() == saved
+
+
+@pytest.mark.slow
+def test_servers_ignore_the_settings_of_the_users_own(tmp_path, monkeypatch):
+    """They would skip their syncs and count as synced, or write into a real store."""
+    settings = {
+        "ETCD_UNSAFE_NO_FSYNC": "true",
+        "REVSTORE_WAL_DIR": str(tmp_path / "real"),
+    }
+    for name, value in (settings | {"REVSTORE_KERNELS": "0"}).items():
+        monkeypatch.setenv(name, value)
+    with closing(BenchCluster(parse_subject("lmdb"), tmp_path / "bench")) as cluster:
+        variables = psutil.Process(cluster.pids[0]).environ()
+    assert not (tmp_path / "real").exists()
+    assert variables.keys().isdisjoint(settings)
+    assert variables["REVSTORE_KERNELS"] == "0"
+
+
+@pytest.mark.parametrize("status", [kernels.IN_USE, "none (outdated; install again)"])
+def test_a_run_without_the_kernels_warns(status, tmp_path, monkeypatch):
+    """It would be published as revstore's speed."""
+    monkeypatch.setattr(kernels, "status", lambda: status)
+    warnings = findings.warnings(Run(host.describe(tmp_path))).lines
+    assert any("kernels" in line for line in warnings) == (status != kernels.IN_USE)
 
 
 @pytest.mark.parametrize("number", ["nan", "inf", "1e999"])
