@@ -6,11 +6,18 @@ import asyncio
 import time
 from collections.abc import Sequence
 
+from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.plugin.manager import PluginManager
 from revstore_bench.connection import TIMEOUT_S
 from revstore_bench.parts import Part
-from revstore_bench.remote import IN_FLIGHT_MAX, KEEP_ALIVE, Request
+from revstore_bench.remote import (
+    COMPACT,
+    IN_FLIGHT_MAX,
+    KEEP_ALIVE,
+    Request,
+    is_out_of_turn,
+)
 from revstore_bench.timeline import Progress
 
 
@@ -34,11 +41,19 @@ class ChannelClients:
             self._runner.run(self._channel.close())
 
     async def _call(self, request: Request) -> None:
-        if request[0] != KEEP_ALIVE:
-            await self._channel.unary(*request, timeout_s=TIMEOUT_S)
+        path, message = request
+        if path == KEEP_ALIVE:
+            await self._renew(message)
             return
+        try:
+            await self._channel.unary(path, message, timeout_s=TIMEOUT_S)
+        except ApiError as error:
+            if not (path == COMPACT and is_out_of_turn(str(error))):
+                raise
+
+    async def _renew(self, message: bytes) -> None:
         stream = await self._channel.bidi_stream(KEEP_ALIVE)
-        await stream.send(request[1])
+        await stream.send(message)
         await stream.receive()
         await stream.cancel()
 

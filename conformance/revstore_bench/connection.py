@@ -84,7 +84,8 @@ class Connection:
         """Body bytes received since the last window update."""
         self._partial_messages: dict[int, bytearray] = {}
         self._header_blocks: list[tuple[int, bytes]] = []
-        """All received header blocks, decoded only if a call fails."""
+        """The received header blocks, which are decoded only if a call fails."""
+        self._decoder = Decoder()
         self._calls: dict[int, bool] = {}
         """In-flight calls, and whether each has received its response."""
         self.finished: list[int] = []
@@ -201,7 +202,7 @@ class Connection:
                 self._handle_control(kind, flags, stream, buffer[start:frame_end])
             if flags & END_STREAM and kind <= HEADERS:
                 if not calls.pop(stream, False):
-                    raise LoadError(f"a call or stream failed: {self._error(stream)}")
+                    self._on_failure(stream, self._error(stream))
                 self.finished.append(stream)
             offset = frame_end
         self._buffer = buffer[offset:]
@@ -257,12 +258,15 @@ class Connection:
             code = int.from_bytes(data)
             raise LoadError(f"the server reset a stream: code {code}")
 
+    def _on_failure(self, stream: int, reason: str) -> None:
+        raise LoadError(f"a call or stream failed: {reason}")
+
     def _error(self, stream: int) -> str:
         """Return a call's error message. HPACK is stateful, so decode every block."""
-        decoder = Decoder()
         reason = "no reason given"
         for number, block in self._header_blocks:
-            fields = dict(decoder.decode(block).pairs())
+            fields = dict(self._decoder.decode(block).pairs())
             if number == stream and b"grpc-message" in fields:
                 reason = fields[b"grpc-message"].decode()
+        self._header_blocks.clear()
         return reason

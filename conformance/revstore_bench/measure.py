@@ -62,7 +62,6 @@ STEADY_SETTINGS = {"scrub_interval_s": 0}
 """Hashes and scrubs read the whole store, at intervals that are longer than a run."""
 FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
 """How long it takes a server to flush the last writes of a sample."""
-ALREADY_COMPACTED = "required revision has been compacted"
 
 Sample = dict[str, float]
 
@@ -235,7 +234,7 @@ class ServerDriver(remote.Clients):
                 own.request(remote.COMPACT, request)
             except LoadError as error:
                 # Nothing was written since the last time, or the workload came first.
-                if ALREADY_COMPACTED not in unquote(str(error)):
+                if remote.ALREADY_COMPACTED not in unquote(str(error)):
                     raise
 
     def sync(self) -> None:

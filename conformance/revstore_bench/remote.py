@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from threading import Thread
+from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
@@ -33,6 +34,8 @@ IN_FLIGHT_MAX = 256
 
 An overloaded server would otherwise refuse them.
 """
+ALREADY_COMPACTED = "required revision has been compacted"
+NOT_YET_WRITTEN = "required revision is a future revision"
 
 Request = tuple[str, bytes]
 """The RPC path and the serialized request."""
@@ -76,8 +79,13 @@ def _message(operation: Operation, revision: int) -> tuple[str, Message]:
         case "revoke":
             return REVOKE, rpc_pb2.LeaseRevokeRequest(ID=number)
         case _:
-            # Calls may be reordered, but at least half of the earlier writes are done.
+            # Calls may be reordered, but half of the earlier writes are usually done.
             return COMPACT, rpc_pb2.CompactionRequest(revision=revision + number // 2)
+
+
+def is_out_of_turn(reason: str) -> bool:
+    """Return True if a compaction failed only because concurrent calls were reordered."""
+    return any(text in unquote(reason) for text in (ALREADY_COMPACTED, NOT_YET_WRITTEN))
 
 
 def _transaction(operation: Operation) -> rpc_pb2.TxnRequest:
@@ -134,6 +142,7 @@ class Caller(Connection):
     def __init__(self, port: int, ca_file: str = "", token: str = "") -> None:
         super().__init__(port, ca_file, token)
         self._due: dict[int, float] = {}
+        self._compactions: set[int] = set()
         self._keep_alive_stream = 0
         self._renewals_due: list[float] = []
 
@@ -141,7 +150,10 @@ class Caller(Connection):
         """Queue a call. Keep-alives share a single stream."""
         path, message = request
         if path != KEEP_ALIVE:
-            self._due[self.call(path, message)] = due
+            stream = self.call(path, message)
+            self._due[stream] = due
+            if path == COMPACT:
+                self._compactions.add(stream)
             return
         self._renewals_due.append(due)
         if self._keep_alive_stream:
@@ -163,6 +175,10 @@ class Caller(Connection):
         due_times += [self._due.pop(stream) for stream in self.finished]
         self.finished.clear()
         return due_times
+
+    def _on_failure(self, stream: int, reason: str) -> None:
+        if not (stream in self._compactions and is_out_of_turn(reason)):
+            super()._on_failure(stream, reason)
 
 
 class Clients:

@@ -2,16 +2,24 @@
 
 import subprocess
 import sys
+from contextlib import closing
 from random import Random
 from unittest.mock import Mock
 
 import pytest
 
+from revstore.errors import ApiError
+from revstore.proto import rpc_pb2
 from revstore_bench import contents as contents_module
+from revstore_bench import read_back, remote
 from revstore_bench.aged import AgedBenchmark
+from revstore_bench.channel_clients import ChannelClients
+from revstore_bench.connection import LoadError
 from revstore_bench.contents import Answers, Contents, Findings, Page, checksum
 from revstore_bench.operations import Generator, Operation
+from revstore_bench.parts import Part
 from revstore_bench.results import load
+from revstore_bench.servers import BenchCluster
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
 from tests.support.bench import LMDB, TINY_BUDGET, run
@@ -75,15 +83,20 @@ def run_batches(seed):
     return contents, before, store
 
 
-def mistakes(contents, for_gets, for_ranges, change_page=lambda page: page):
-    questions = contents.questions(gets=2000, ranges=2000, rows=20)
+def answer(questions, for_gets, for_ranges, rows_max):
     pages = []
     for start, end in questions.ranges:
-        keys = sorted(key for key in for_ranges if start <= key < end)[:20]
+        keys = sorted(key for key in for_ranges if start <= key < end)[:rows_max]
         rows = [(key, checksum(for_ranges[key])) for key in keys]
-        pages.append(change_page(Page(rows, len(rows))))
-    values = [checksum(for_gets.get(key)) for key in questions.keys]
-    return contents.judge(questions, Answers(values, pages)).mistakes
+        pages.append(Page(rows, len(rows)))
+    return Answers([checksum(for_gets.get(key)) for key in questions.keys], pages)
+
+
+def mistakes(contents, for_gets, for_ranges, change_page=lambda page: page):
+    questions = contents.questions(gets=2000, ranges=2000, rows=20)
+    answers = answer(questions, for_gets, for_ranges, questions.rows)
+    changed = Answers(answers.values, list(map(change_page, answers.pages)))
+    return contents.judge(questions, changed).mistakes
 
 
 @pytest.fixture(params=[25_000, 300], ids=["all-keys", "a-sample"])
@@ -135,6 +148,42 @@ def test_a_wrong_page_is_noticed(change):
     """Right values do not make a right range."""
     contents, _, store = run_batches(seed=0)
     assert mistakes(contents, store, store, change)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"mix": {"range": 1}, "rows": 500}, {"mix": {"count": 1}}], ids=str
+)
+def test_ranges_are_checked_at_the_workloads_length(fields):
+    """A store that ends them early would win, and pass a check of short ones."""
+    workload = Workload(keys=2000, **fields)
+    generator = Generator(workload)
+    contents = Contents()
+    contents.apply(map(generator.write, generator.fill()))
+    store = dict(pair for pairs in generator.fill() for pair in pairs)
+    questions = read_back.choose_questions(contents, workload, read_back.FIRST_GETS)
+    for rows_max, is_right in (questions.rows, True), (min(150, questions.rows), False):
+        answers = answer(questions, store, store, rows_max)
+        assert (not contents.judge(questions, answers).mistakes) == is_right
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("client", ["own", "transport"])
+def test_a_compaction_out_of_turn_fails_no_server(client, tmp_path):
+    """Concurrent calls can overtake it. The same error for a read is a failure."""
+    puts = [remote.make_request(Operation("put", pairs=((b"k", b"v"),)))] * 4
+    # The second comes too late, and the third too early.
+    compactions = [remote.make_request(Operation("compact"), r) for r in (4, 3, 99)]
+    read = remote.RANGE, rpc_pb2.RangeRequest(key=b"k", revision=2).SerializeToString()
+    with closing(BenchCluster(LMDB, tmp_path)) as cluster:
+        (member,) = cluster.members
+        if client == "own":
+            clients = remote.Clients(member.port, 1)
+        else:
+            clients = ChannelClients(Part("transport", "grpc"), member.url, 1)
+        with closing(clients):
+            clients.run([*puts, *compactions, *puts])
+            with pytest.raises((LoadError, ApiError), match="compacted"):
+                clients.run([read])
 
 
 def test_a_key_that_returns_is_expected_again():
