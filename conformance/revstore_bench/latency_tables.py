@@ -16,6 +16,10 @@ BY_KIND = (
     "A percentile that is missing had too few calls.",
 )
 SATURATED = "A store is saturated where it falls behind the offered rate."
+ABOVE_THROUGHPUT = (
+    "No compaction runs during these steps, and a server may have more calls in "
+    "flight, so a store can exceed its throughput here."
+)
 
 
 def by_kind(run: Run) -> Section:
@@ -61,7 +65,7 @@ def by_rate(run: Run) -> Section:
             columns = zip(*map(_point_cells, result.curve), strict=True)
             head = ["" if number else comparison.name, result.subject]
             table.append([*head, *map("\n".join, columns)])
-    lines = [SATURATED] if table[1:] else []
+    lines = [SATURATED, ABOVE_THROUGHPUT] if table[1:] else []
     title = "Latency against the offered rate"
     return Section(title, lines, table, column_width=COLUMN_WIDTH)
 

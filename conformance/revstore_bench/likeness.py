@@ -10,6 +10,7 @@ from typing import Any
 
 from revstore_bench import host
 from revstore_bench.results import Comparison, Result, Run
+from revstore_bench.subjects import EMBEDDED
 
 HARDWARE = ("processor", "memory", host.DISK, host.FILE_SYSTEM)
 PROCEDURE = (host.METHOD, host.SCALE)
@@ -67,7 +68,14 @@ def of_results(first: Result, second: Result) -> list[str]:
     differences = of_comparisons(first.comparison, second.comparison)
     if first.durability != second.durability:
         differences.append(_pair("durability", first.durability, second.durability))
+    # Older files state no compaction, although their embedded stores had it.
+    if first.comparison.level != EMBEDDED and _history(first) != _history(second):
+        differences.append(_pair("history", _history(first), _history(second)))
     return differences
+
+
+def _history(result: Result) -> str:
+    return "compacted" if result.compaction else "never compacted"
 
 
 def _pair(name: str, first: object, second: object) -> str:

@@ -90,8 +90,9 @@ def _curves(run: Run, colors: Colors) -> str:
         return ""
     curves = [latency_tables.with_curves(results) for _, results in run.comparisons()]
     images = _images((rate_plot.plot(each, colors) for each in curves if each), "panel")
+    caption = markup.caption(rate_plot.CAPTION, latency_tables.ABOVE_THROUGHPUT)
     return (
-        f"<h2>{figures.title}</h2>{markup.caption(rate_plot.CAPTION)}"
+        f"<h2>{figures.title}</h2>{caption}"
         f"<div class=panels>{images}</div><details><summary>As a table</summary>"
         f"{markup.table(figures.table, 'figures', {})}</details>"
     )

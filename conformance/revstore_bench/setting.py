@@ -163,13 +163,22 @@ def _method(run: Run) -> Iterator[str]:
     comparisons = [comparison for comparison, _ in run.comparisons()]
     if comparisons and all(each.is_steady or each.size for each in comparisons):
         yield STEADY
-    if checked := [r.checked_answers for r in run.results if r.checked_answers]:
-        yield (
-            f"Answers were checked by reading back at least {min(checked):,} keys for "
-            "each result. A contender with a wrong answer has failed."
-        )
+    yield from _checks([r for r in run.results if r.samples and not r.problem])
     if any(comparison.disk for comparison in comparisons):
         yield LIMITED
     if any(is_raw(result.subject) for result in run.results):
         yield RAW
     yield "Details are in the manual of the release that made the measurements."
+
+
+def _checks(results: Sequence[Result]) -> Iterator[str]:
+    """Say how the answers were checked. An old file or a stopped run lacks that check."""
+    if not (checked := [r.checked_answers for r in results if r.checked_answers]):
+        return
+    scope = "each result"
+    if unchecked := [r.comparison.name for r in results if not r.checked_answers]:
+        scope += f", except for some or all in {join(list(dict.fromkeys(unchecked)))}"
+    yield (
+        f"Answers were checked by reading back at least {min(checked):,} keys for "
+        f"{scope}. A contender with a wrong answer has failed."
+    )

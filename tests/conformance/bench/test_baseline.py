@@ -12,6 +12,7 @@ from revstore_bench.baseline import THRESHOLD, check
 from revstore_bench.metrics import get_metric
 from revstore_bench.results import Comparison, Result, Run, save
 from revstore_bench.statistics import FALSE_POSITIVE_RATE
+from revstore_bench.subjects import EMBEDDED, LEVELS
 
 MACHINE = {"processor": "one", host.FILE_SYSTEM: "ext4", host.SYNC: "100 us"}
 METRICS = ("rate", "cpu_us", "p99_us", "max_us")
@@ -164,6 +165,19 @@ def test_unlike_runs_are_compared_only_on_request(report, spoil, text):
         changes = output.partition("since the baseline")[2]
         assert (found, "better" in changes) == (status, not status)
         assert text in changes
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_a_server_that_was_never_compacted_is_no_baseline(report, level):
+    """The compaction's cost would look like a regression. Embedded stores always had it."""
+    old, new = simulated(Random(1)), simulated(Random(2))
+    for result in *old.results, *new.results:
+        result.comparison = replace(result.comparison, level=level)
+    for result in new.results:
+        result.compaction = "compacted once a round"
+    status, output = report(old, new)
+    is_unlike = "history: never compacted and compacted" in output
+    assert (status, is_unlike) == ((0, False) if level == EMBEDDED else (1, True))
 
 
 def test_rounds_of_another_length_are_named():

@@ -16,6 +16,7 @@ from revstore_bench import digest, guide, host, page, software
 from revstore_bench.invocation import without_secrets
 from revstore_bench.results import Comparison, Result, Run, Software, load, save
 from revstore_bench.subjects import CLUSTER, EMBEDDED, parse_subject
+from tests.support.bench_results import builtin, compared
 from tests.support.repository import REPOSITORY
 
 WORKLOAD = 'keys = 2000\nkey_bytes = 20\nvalue_bytes = 480\nnotes = ["One field."]\n'
@@ -100,6 +101,15 @@ def test_unlike_files_are_not_merged_in_silence(form, tmp_path, capsys):
     assert "a.parquet and b.parquet were not measured alike (processor: one and" in text
     assert "ycsb-a from a.parquet is left out: b.parquet has another workload" in text
     assert "fast differs between the files: not synced and synced" in text
+
+
+def test_a_report_claims_no_check_that_did_not_happen():
+    """An old file has none, and Ctrl-C skips that of the last workload."""
+    checked = compared(builtin("ycsb-b"), {"lmdb": 1000})
+    checked[0].checked_answers = 2500
+    assert "2,500 keys for each result." in digest.as_text(Run({}, checked))
+    merged = Run({}, checked + compared(builtin("queue"), {"lmdb": 1000}))
+    assert "each result, except for some or all in queue." in digest.as_text(merged)
 
 
 def test_names_stay_text():

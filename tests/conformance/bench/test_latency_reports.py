@@ -9,7 +9,15 @@ from xml.etree import ElementTree
 import pytest
 from msgspec.structs import replace
 
-from revstore_bench import colors, latency_tables, page, plots, rate_plot, spreadsheet
+from revstore_bench import (
+    colors,
+    digest,
+    latency_tables,
+    page,
+    plots,
+    rate_plot,
+    spreadsheet,
+)
 from revstore_bench.latencies import Latency
 from revstore_bench.results import Run
 from tests.support.bench_results import add_latencies, builtin, compared
@@ -59,6 +67,13 @@ def test_tables_give_no_latency_beyond_saturation():
     medians = [r["call"] for r in records if r["metric"] == "p50_us"]
     assert medians == ["all", "get", "put", *["curve"] * 4]
     assert sum(record["metric"] == "achieved" for record in records) == 5
+
+
+@pytest.mark.parametrize("render", [page.render, digest.as_text, digest.as_markdown])
+def test_a_report_says_why_a_curve_can_exceed_the_throughput(render, monkeypatch):
+    """Whoever sizes a store by it must know that it leaves out compactions."""
+    monkeypatch.setattr(plots, "to_svg", lambda plot, is_for_page: "")
+    assert "No compaction runs" in render(Run({}, measured({"a": 1000})))
 
 
 @pytest.mark.slow
