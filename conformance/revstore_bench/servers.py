@@ -13,11 +13,11 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from revstore.common.environment import without_settings
 from revstore.common.ports import reserve_port
 from revstore.proto import rpc_pb2
 from revstore_bench import cgroups
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
+from revstore_bench.environment import without_settings
 from revstore_bench.parts import CONSENSUS, PEER_TRANSPORT, TRANSPORT, log_service
 from revstore_bench.processes import MeasurementError
 from revstore_bench.remote import PROBE_KEY, PUT, put_all, put_op

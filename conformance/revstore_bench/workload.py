@@ -495,7 +495,7 @@ def _parse_text(name: str, text: str) -> object:
     word = text.strip().lower()
     if get_origin(kind) is Literal and word not in get_args(kind):
         raise ValueError(_unknown(name, text, list(filter(None, get_args(kind)))))
-    return text if kind is str else word
+    return text if kind is str and name != "runs_on" else word
 
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:

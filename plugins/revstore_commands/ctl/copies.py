@@ -6,6 +6,7 @@ socket in a directory that no other user can enter.
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import subprocess
@@ -18,13 +19,13 @@ from tempfile import TemporaryDirectory
 
 from revstore.cli import output
 from revstore.cli.files import Flags, temporary_copy
-from revstore.common.environment import without_settings
 from revstore.errors import StorageError
 from revstore_commands.ctl.progress import Progress, no_progress
 
 POLL_S = 0.02
 _SOCKET_PATH = re.compile(r"[\w./-]{1,100}", re.ASCII)
 """A path that is short enough for a socket, and means the same in a list of URLs."""
+KEPT_VARIABLES = ("REVSTORE_KERNELS", "REVSTORE_PLUGINS")
 
 
 @contextmanager
@@ -62,10 +63,15 @@ def _start(directory: Path, url: str, log: Path) -> subprocess.Popen[bytes]:
         *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}"),
         *(f"--quota-backend-bytes={1 << 60}", "--log-level=error"),
     ]
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if name in KEPT_VARIABLES or not name.startswith(("ETCD_", "REVSTORE_"))
+    }
     with log.open("wb") as file:
         return subprocess.Popen(
             command,
-            env=without_settings(),
+            env=environment,
             stdin=subprocess.PIPE,
             stdout=file,
             stderr=file,

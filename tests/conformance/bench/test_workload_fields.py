@@ -306,3 +306,8 @@ def test_mistakes_are_named(text, message, tmp_path):
     (tmp_path / "a.toml").write_text(f"mix.get = 1\n{text}")
     with pytest.raises(UsageError, match=message):
         find_workload(str(tmp_path / "a.toml"))
+
+
+def test_the_backend_in_use_may_be_spelled_like_its_engine():
+    """Otherwise the advice would convert a store to the backend that it has."""
+    assert parse_workload('runs_on = "RocksDB"\nmix = { get = 1 }').runs_on == "rocksdb"

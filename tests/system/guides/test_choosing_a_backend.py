@@ -45,12 +45,12 @@ def test_changing_the_backend(tmp_path):
 @pytest.mark.slow
 @pytest.mark.long
 def test_advice_for_a_recorded_workload(tmp_path):
-    """A single candidate wins however busy the machine is."""
+    """A single candidate wins however busy the machine is. It is the one in use."""
     text = section(PAGE, "Get advice for your workload")
     text = text.replace("--seconds 60", "--seconds 10")
     command = "$ revstore bench advise"
-    text = text.replace(command, f"{command} --backend lmdb --minutes 0.3")
+    text = text.replace(command, f"{command} --backend rocksdb --minutes 0.3")
     *_, advice = follow_on_own_address(OPENING + TRAFFIC + text, tmp_path)
-    assert "Recommended: lmdb" in advice
+    assert "Recommended: rocksdb" in advice
     assert "needs no conversion" in advice
     assert "--convert-backend" not in advice

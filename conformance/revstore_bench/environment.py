@@ -1,4 +1,4 @@
-"""The environment for a server that revstore starts for its own purposes."""
+"""The environment of the servers and commands that a benchmark starts."""
 
 from __future__ import annotations
 
