@@ -44,7 +44,7 @@ _UNITS |= {
     for word in words
     for plural in ("", "s")
 }
-_PART = re.compile(r"((?a:\d+(?:\.\d*)?|\.\d+))\s*([^\W\d_]+)\s*")
+_PART = r"((?a:\d+(?:\.\d*)?|\.\d+))\s*([^\W\d_]+)\s*"
 _LIMIT = 2**63
 """Go stores a duration in a signed 64-bit integer."""
 
@@ -59,8 +59,8 @@ def exact_number(text: str) -> Fraction:
 def parse_duration(text: str) -> int:
     """Parse a duration into nanoseconds. Raises: ValueError."""
     written = text.strip()
-    is_valid = re.fullmatch(rf"[-+]?(0|(?:{_PART.pattern})+)", written)
-    parts = _PART.findall(written) if is_valid else []
+    is_valid = re.fullmatch(rf"[-+]?(0|(?:{_PART})+)", written)
+    parts = re.findall(_PART, written) if is_valid else []
     units = [unit for _, unit in parts]
     if not is_valid or any(unit.lower() not in _UNITS for unit in units):
         raise ValueError(

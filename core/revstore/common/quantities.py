@@ -23,7 +23,7 @@ _FALSE = ("0", "f", "false", "n", "no", "off")
 _INTEGER_LIMIT = 2**63
 _DECIMAL_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _DECIMAL = r"[+-]?(?:\d[\d_]*+\.?\d*+|\.\d++)"
-_SIZE = re.compile(rf"({_DECIMAL})\s*(?:([kmgtp])(i?))?(b|bytes?)?", re.IGNORECASE)
+_SIZE = rf"(?i)({_DECIMAL})\s*(?:([kmgtp])(i?))?(b|bytes?)?"
 
 
 def parse_boolean(text: str) -> bool:
@@ -65,7 +65,7 @@ def format_decimal_size(count: int) -> str:
 
 def parse_size(text: str) -> int:
     """Parse a number of bytes: ``512MB`` is decimal, ``8GiB`` and ``8Gi`` are binary."""
-    match = _SIZE.fullmatch(text.strip())
+    match = re.fullmatch(_SIZE, text.strip())
     if match is None or not (match[2] or match[4]):
         try:
             return parse_integer(text)

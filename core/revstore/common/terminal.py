@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-_ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")
+_ESCAPE = rb"\\x([0-9a-fA-F]{2})"
 _SUSPECT = re.compile(r"\\(?=x[0-9a-fA-F]{2})|[^ -~]")
 
 
@@ -36,4 +36,4 @@ def escape(data: bytes | str, *, multiline: bool = False) -> str:
 def unescape(text: str) -> bytes:
     """Return the bytes that ``escape`` printed as ``text``."""
     raw = text.encode(errors="surrogateescape")
-    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), raw)
+    return re.sub(_ESCAPE, lambda match: bytes([int(match[1], 16)]), raw)

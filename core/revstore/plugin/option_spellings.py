@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from revstore.common.quantities import parse_boolean, parse_by_name
 
-_WITH_UNIT = re.compile(r"\s*[+-]?[\d.][\w.\s]*[^\W\d_]\s*|\s*\d+(_\d+)+\s*")
+_WITH_UNIT = r"\s*[+-]?[\d.][\w.\s]*[^\W\d_]\s*|\s*\d+(_\d+)+\s*"
 """A number with a unit, or with underscores between its digits."""
 
 
@@ -43,7 +43,7 @@ def parse_spelling(name: str, annotation: Any, value: object) -> object | None:
     if any(isinstance(kind, inspect.LiteralType) for kind in kinds):
         return None
     if any(isinstance(kind, inspect.IntType | inspect.FloatType) for kind in kinds):
-        return parse_by_name(name, value) if _WITH_UNIT.fullmatch(value) else None
+        return parse_by_name(name, value) if re.fullmatch(_WITH_UNIT, value) else None
     if word in ("yes", "no", "on", "off") and inspect.BoolType() in kinds:
         return parse_boolean(word)
     return None

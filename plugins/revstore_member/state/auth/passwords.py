@@ -26,7 +26,7 @@ PASSWORD_BYTES_MAX = 72
 """bcrypt ignores anything beyond this, so longer new passwords are rejected."""
 
 _GROUP_KEY = os.urandom(16)
-_HASH = re.compile(rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}")
+_HASH = rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}"
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
 
@@ -46,7 +46,7 @@ def is_empty(password: str) -> bool:
 
 def is_hash_of_empty(hashed: bytes) -> bool:
     """Return whether a hash is known to be that of the empty password."""
-    match = _HASH.fullmatch(hashed)
+    match = re.fullmatch(_HASH, hashed)
     is_affordable = match is not None and int(match[1]) <= PROBED_COST_MAX
     return is_affordable and verify_password("", hashed)
 
@@ -73,7 +73,7 @@ def group_of(user: str, password: str) -> int:
 
 def is_hash(hashed: bytes) -> bool:
     """Return whether these bytes are a bcrypt hash with a supported cost."""
-    match = _HASH.fullmatch(hashed)
+    match = re.fullmatch(_HASH, hashed)
     return match is not None and COST_MIN <= int(match[1]) <= COST_MAX
 
 
