@@ -158,7 +158,7 @@ def _disk(replica: Replica) -> Iterator[Family]:
     yield gauge(
         "revstore_quota_discardable_bytes",
         "History that --when-full=compact can discard.",
-        replica.when_full.discardable_bytes(),
+        replica.when_full.discardable_bytes() if replica.when_full else 0,
     )
     yield gauge("etcd_mvcc_db_total_size_in_bytes", "Backend size.", store.size_bytes)
     yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Live data size.", in_use)

@@ -142,7 +142,7 @@ class Writes:
 
     def _wait_or_reject(self, call: Call, message: bytes, plan: Any) -> None:
         replica = self.replica
-        if replica.settings.when_full == "refuse":
+        if replica.when_full is None:
             replica.reject_over_quota(call.fail)
             return
         # No history may be discarded for a write that fails anyway.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -64,7 +64,6 @@ from revstore_member.replica.space.shrinking import Shrinking
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.space.waiting_writes import WaitingWrites
 from revstore_member.replica.space.warning import SpaceWarning
-from revstore_member.replica.space.when_full import WhenFull
 from revstore_member.replica.storage.applier import Applier
 from revstore_member.replica.storage.compaction import Compaction
 from revstore_member.replica.storage.flusher import Flusher
@@ -84,6 +83,9 @@ from revstore_member.state.requests import (
     OnSnapshot,
 )
 from revstore_member.state.watch.hub import WatchHub
+
+if TYPE_CHECKING:
+    from revstore_member.replica.space.when_full import WhenFull
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -332,7 +334,7 @@ class Assembly(ABC):
             proposer=self.proposer,
             reads=self.reads,
             is_taking_snapshot=self.snapshots.is_taking_one,
-            is_making_room=lambda: self.when_full.is_making_room(),
+            is_making_room=self._is_making_room,
         )
         self.defragmentation = Defragmentation(
             settings=self.settings,
@@ -409,7 +411,13 @@ class Assembly(ABC):
             connectivity=self.connectivity,
             calls=self.calls,
         )
-        self.when_full = WhenFull(
+        self.when_full = self._make_when_full() if self.consent.is_given else None
+
+    def _make_when_full(self) -> WhenFull:
+        # Most starts do not need this module.
+        from revstore_member.replica.space.when_full import WhenFull
+
+        return WhenFull(
             shell=self.shell,
             store=self.store,
             space=self.space,
@@ -425,6 +433,9 @@ class Assembly(ABC):
             defragmentation=self.defragmentation,
             is_stalled=lambda: bool(self.stalls.description),
         )
+
+    def _is_making_room(self) -> bool:
+        return self.when_full is not None and self.when_full.is_making_room()
 
     def _build_leader_services(self) -> None:
         self.leases = Leases(

@@ -109,7 +109,7 @@ class Replica(Assembly):
         self.propose = self.proposer.propose
         self.propose_group = self.proposer.propose_group
         self.read = self.reads.read
-        gate = self.waiting_writes if self.when_full.is_enabled else self.space
+        gate = self.space if self.when_full is None else self.waiting_writes
         self.has_space = gate.has_space
         self.reject_over_quota = self.space_alarm.reject
         self.defragment = self.defragmentation.defragment
@@ -587,7 +587,8 @@ class Replica(Assembly):
         self.space.tick(now)
         self.relief.tick(now)
         if not self.lifecycle.installing:
-            self.when_full.tick()
+            if self.when_full is not None:
+                self.when_full.tick()
             self.space_warning.tick(now)
         self.space_alarm.tick(now)
         self.shrinking.tick(now)

@@ -96,7 +96,6 @@ class FakeMember(Closing):
             slow_request_s=inf,
             slow_apply_s=inf,
             election_timeout_s=1.0,
-            when_full="refuse",
         )
         self.shell = self
         self.lifecycle = self.view = self.member_summary = self
@@ -106,6 +105,7 @@ class FakeMember(Closing):
         self.max_txn_ops = 128
         self.max_request_bytes = 1_572_864
         self.quota_bytes = 0
+        self.when_full = None
         self.is_leader = True
         self.leader = MEMBER
         self.is_learner = False

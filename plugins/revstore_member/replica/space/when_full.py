@@ -64,7 +64,7 @@ Attempt = Generator[Wait, ApiError | None, ApiError | None]
 
 
 class WhenFull:
-    """Makes room for writes. Does nothing with ``--when-full=refuse``."""
+    """Makes room for writes. A member with ``--when-full=refuse`` has none."""
 
     def __init__(
         self,
@@ -98,7 +98,6 @@ class WhenFull:
         self._flusher = flusher
         self._defragmentation = defragmentation
         self._is_stalled = is_stalled
-        self.is_enabled = consent.is_given
         self._is_running = False
         self._has_given_up = False
         """True from a refusal until there is room again, or history to discard."""
@@ -123,8 +122,6 @@ class WhenFull:
         self._start_if_due()
 
     def tick(self) -> None:
-        if not self.is_enabled:
-            return
         self._waiting.release()
         self._start_if_due()
         # A stalled member would hold its peers' writes for as long as it stalls.
