@@ -337,7 +337,7 @@ def parked_row_is_live() -> Sequence[Patch]:
 
     def get(self: ParkedView, keyspace: str, key: bytes) -> bytes | None:
         if keyspace == CURRENT:
-            return self._engine.get(keyspace, key)
+            return self.engine.get(keyspace, key)
         return original(self, keyspace, key)
 
     return [(ParkedView, "get", get)]

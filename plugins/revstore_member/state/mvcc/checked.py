@@ -35,7 +35,11 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore_member.state.mvcc.bulk.batches import find_checksums
-from revstore_member.state.mvcc.checks.checked_view import CheckedView, handle_error
+from revstore_member.state.mvcc.checks.checked_view import (
+    CheckedView,
+    checked_view,
+    handle_error,
+)
 from revstore_member.state.mvcc.checks.checksums import (
     EMPTY,
     SIZED_KEYSPACES,
@@ -153,9 +157,8 @@ class CheckedBackend(Backend):
         """Count the values' size, if the ledger lacks it. That reads all values."""
         # Damage must not keep the member from starting; the scrub will report it.
         with self.lock, self.engine.snapshot() as view, suppress(CorruptionError):
-            ledger = read_ledger(view)
-            if not ledger.value_bytes:
-                self._counted_bytes = count_value_bytes(view, ledger.sealed, on_batch)
+            if not read_ledger(view).value_bytes:
+                self._counted_bytes = count_value_bytes(checked_view(view), on_batch)
 
     # ----- writing
 

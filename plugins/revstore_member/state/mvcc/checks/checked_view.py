@@ -113,7 +113,7 @@ def _parked_view(engine: Snapshot, ledger: Ledger, report: Report) -> ParkedView
         return engine
     # PARKED needs no tally of its own: a lost mark adds a row to CURRENT.
     marks = CheckedView(engine, Ledger(sealed=ledger.sealed), report, {PARKED})
-    return ParkedView(engine, marks, CHECKSUM_BYTES if ledger.sealed else 0)
+    return ParkedView(engine, marks, ledger.suffix_bytes)
 
 
 class CheckedView(Snapshot):
@@ -599,7 +599,7 @@ class CheckedView(Snapshot):
 
     def _is_parked(self, keyspace: str, key: bytes) -> bool:
         parked = self.parked
-        return keyspace == CURRENT and parked is not None and bool(parked.mark(key))
+        return keyspace == CURRENT and parked is not None and parked.is_parked(key)
 
 
 def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:

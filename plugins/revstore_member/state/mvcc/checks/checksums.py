@@ -72,6 +72,11 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
         return Ledger(sealed=sealed, value_bytes=dict.fromkeys(SIZED_KEYSPACES, 0))
 
     @property
+    def suffix_bytes(self) -> int:
+        """The size of the checksum at the end of each stored value."""
+        return CHECKSUM_BYTES if self.sealed else 0
+
+    @property
     def rows_total(self) -> int:
         """The number of rows in all keyspaces, or 0 if that is not known."""
         return sum(tally.rows for tally in self.tallies.values())

@@ -33,14 +33,17 @@ from revstore_member.state.mvcc.checks.findings import (
     row_finding,
     tally_finding,
 )
+from revstore_member.state.mvcc.checks.parked_keys import TolerantView
 from revstore_member.state.mvcc.history.history import find_written_rows
 from revstore_member.state.mvcc.rows.changes import decode_change
 from revstore_member.state.mvcc.rows.meta_row import read_ledger
+from revstore_member.state.mvcc.rows.parked import ParkedView
 from revstore_member.state.mvcc.tables import (
     CHANGES,
     CURRENT,
     META,
     PARKED,
+    REPLACED,
     ROW_KEYSPACES,
 )
 
@@ -266,8 +269,10 @@ def check_view(
     except CorruptionError as exc:
         yield Part(META, [], [Finding(META, f"{exc}")], 0)
         ledger, has_tallies = _guess_ledger(engine), False
-    engine = _quiet_view(engine, ledger).engine  # It accounts for parked rows.
     total = ledger.rows_total
+    if ledger.parked_rows:
+        engine, found = _hide_parked(engine, ledger, has_tallies)
+        yield Part(PARKED, [], found, total)
     walks = {name: _Walk(name) for name in ROW_KEYSPACES}
     for name, walk in walks.items():
         for intact, found in _check_keyspace(engine, ledger, walk):
@@ -277,6 +282,28 @@ def check_view(
     if has_tallies and not walks[CURRENT].is_clean:
         for found in _lost_keys(engine, ledger):
             yield Part(CURRENT, [], found, total)
+
+
+def _hide_parked(
+    engine: Snapshot, ledger: Ledger, has_count: bool
+) -> tuple[Snapshot, list[Finding]]:
+    """Return a view that shows parked rows as moved, and the damage in their marks."""
+    if isinstance(engine, ParkedView):
+        engine = engine.engine
+    keys: set[bytes] = set()
+    found: list[Finding] = []
+    for marks, more in _check_keyspace(engine, ledger, _Walk(PARKED)):
+        keys.update(key for key, _ in marks)
+        found += more
+    if has_count and len(keys) != ledger.parked_rows:
+        problem = f"there are {len(keys)} intact marks instead of {ledger.parked_rows}"
+        found.append(Finding(PARKED, problem))
+    view = TolerantView(engine, ledger, keys)
+    if found or not has_count:
+        with suppress(CorruptionError):
+            for pairs in _until_damage(partial(engine.scan, REPLACED, b"", None)):
+                view.add_stubs(pairs)
+    return view, found
 
 
 def _check_keyspace(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from revstore.common import logs
-from revstore.interfaces.backend import Snapshot
-from revstore_member.state.mvcc.checks.checksums import CHECKSUM_BYTES, SIZED_KEYSPACES
+from revstore_member.state.mvcc.checks.checked_view import CheckedView
+from revstore_member.state.mvcc.checks.checksums import SIZED_KEYSPACES
 
 LOG = logs.get(__name__)
 
@@ -16,15 +16,15 @@ _BATCH_BYTES = 4 << 20
 
 
 def count_value_bytes(
-    view: Snapshot, sealed: bool, on_batch: Callable[[], None]
+    view: CheckedView, on_batch: Callable[[], None]
 ) -> dict[str, int]:
-    """Return ``Ledger.value_bytes`` for an engine's view. Raises: StorageError."""
+    """Return ``Ledger.value_bytes``, without verifying the rows. Raises: StorageError."""
     LOG.info("measuring the store's data for the quota")
-    suffix_bytes = CHECKSUM_BYTES if sealed else 0
+    suffix_bytes = view.ledger.suffix_bytes
     sizes = dict.fromkeys(SIZED_KEYSPACES, 0)
     batch_bytes = 0
     for name in SIZED_KEYSPACES:
-        for _, values in view.scan_values(name, b"", None, chunk=_CHUNK_ROWS):
+        for _, values in view.engine.scan_values(name, b"", None, chunk=_CHUNK_ROWS):
             size = sum(map(len, values)) - suffix_bytes * len(values)
             sizes[name] += size
             batch_bytes += size

@@ -12,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
@@ -47,7 +47,7 @@ class ParkedView(Snapshot):
 
     def __init__(self, engine: Snapshot, marks: Snapshot, stub_bytes: int) -> None:
         """``marks`` verifies ``engine``: an overlooked mark would bring a key back."""
-        self._engine = engine
+        self.engine = engine
         self._marks = marks
         self._stub_bytes = stub_bytes
 
@@ -55,6 +55,10 @@ class ParkedView(Snapshot):
         """Return the mark of a key whose row is parked. Raises: StorageError."""
         value = self._marks.get(PARKED, key)
         return None if value is None else Mark.decode(value)
+
+    def is_parked(self, key: bytes) -> bool:
+        """Return whether a key's row in CURRENT is deleted. Raises: StorageError."""
+        return self.mark(key) is not None
 
     def cut(self, lo: bytes, hi: bytes | None) -> bytes | None:
         """Return ``hi``, lowered so that a scan of CURRENT passes few parked rows.
@@ -71,9 +75,9 @@ class ParkedView(Snapshot):
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
-        if keyspace == PARKED or (keyspace == CURRENT and self.mark(key) is not None):
+        if keyspace == PARKED or (keyspace == CURRENT and self.is_parked(key)):
             return None
-        stored = self._engine.get(keyspace, key)
+        stored = self.engine.get(keyspace, key)
         if keyspace == REPLACED and stored is not None:
             return self._resolve(key, stored)
         return stored
@@ -97,7 +101,7 @@ class ParkedView(Snapshot):
             return iter(())
         # Parked rows do not count toward the limit.
         engine_limit = 0 if keyspace == CURRENT else limit
-        chunks = self._engine.scan(
+        chunks = self.engine.scan(
             keyspace, lo, hi, reverse=reverse, limit=engine_limit, chunk=chunk
         )
         if keyspace == CURRENT:
@@ -113,7 +117,7 @@ class ParkedView(Snapshot):
         """
         if keyspace == PARKED:
             return None, None
-        before, after = self._engine.get_neighbors(keyspace, key)
+        before, after = self.engine.get_neighbors(keyspace, key)
         if keyspace == REPLACED:
             before = before and (before[0], self._resolve(*before))
             after = after and (after[0], self._resolve(*after))
@@ -121,23 +125,26 @@ class ParkedView(Snapshot):
 
     def allow_cutoff(self) -> None:
         """See ``Snapshot.allow_cutoff``."""
-        self._engine.allow_cutoff()
+        self.engine.allow_cutoff()
 
     def close(self) -> None:
         """See ``Snapshot.close``."""
-        self._engine.close()
+        self.engine.close()
 
     def _read_marks(self, lo: bytes, hi: bytes | None, limit: int) -> Iterator[Pair]:
         return chain.from_iterable(self._marks.scan(PARKED, lo, hi, limit=limit))
+
+    def _find_parked(self, keys: list[bytes]) -> Container[bytes]:
+        """``keys`` are those of consecutive rows in CURRENT."""
+        return dict(self._read_marks(min(keys), max(keys) + b"\0", len(keys)))
 
     def _live_rows(
         self, chunks: Iterator[list[Pair]], limit: int
     ) -> Iterator[list[Pair]]:
         count = 0
         for pairs in chunks:
-            keys = [key for key, _ in pairs]
-            marks = dict(self._read_marks(min(keys), max(keys) + b"\0", len(keys)))
-            live = [pair for pair in pairs if pair[0] not in marks]
+            parked = self._find_parked([key for key, _ in pairs])
+            live = [pair for pair in pairs if pair[0] not in parked]
             if limit and count + len(live) >= limit:
                 yield live[: limit - count]
                 return
@@ -165,7 +172,7 @@ class ParkedView(Snapshot):
         # No row is as short as a stub. Only damage can leave a key empty.
         if len(stored) != self._stub_bytes or not row_key:
             return stored
-        row = self._engine.get(CURRENT, user_key(row_key))
+        row = self.engine.get(CURRENT, user_key(row_key))
         if row is None:
             raise row_finding(REPLACED, row_key, "the parked row is missing").error()
         return row[: len(row) - self._stub_bytes] + stored
