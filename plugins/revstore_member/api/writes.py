@@ -12,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -191,8 +191,17 @@ class Writes:
         self.replica.read(on_caught_up)
 
     def _has_space(self, size_max: int, plans: Sequence[Any]) -> bool:
-        """Check the quota. Like etcd, ignore writes in flight, and so each other."""
-        has_space = self.replica.has_space
+        """Check the quota. Like etcd, ignore writes in flight, and so each other.
+
+        Raises:
+            ApiError: DISK_FULL, if the disk has no room for the rows that they replace.
+        """
+        replica = self.replica
+        if replica.reserve.is_below_data:
+            value_sizes = {put.key: len(put.value) for put in _puts(plans)}
+            if len(value_sizes) > 1 and not replica.space.fits_displaced(value_sizes):
+                raise errors.DISK_FULL.fresh()
+        has_space = replica.has_space
         # A put takes at least four bytes, which gives an upper bound on the cost.
         if has_space(PUT_COST + size_max * (1 + PUT_COST // 4)):
             return True
@@ -229,6 +238,16 @@ class _Replies(msgspec.Struct):
 
     def split(self) -> list[OnApplied]:
         return [reply_callback(self.replica, call) for call in self.calls.split()]
+
+
+def _puts(plans: Iterable[object]) -> Iterator[PutPlan]:
+    """Yield the puts that change a value, in all branches of transactions."""
+    for plan in plans:
+        if type(plan) is PutPlan and not plan.ignore_value:
+            yield plan
+        elif isinstance(plan, TxnPlan | rpc_pb2.TxnRequest):
+            txn = plan_txn(plan)
+            yield from _puts([*txn.success, *txn.failure])
 
 
 def _cost(plan: object) -> int:

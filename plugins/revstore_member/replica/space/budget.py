@@ -63,6 +63,8 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
     """Writes that are applied, but not in the backend."""
     unapplied_bytes: int = 0
     """Writes that are in the log, but not applied."""
+    just_freed_bytes: int = 0
+    """Pages that the last flush has freed. LMDB keeps them until after the next one."""
     has_peers: bool = False
 
     def room_bytes(self) -> float:
@@ -151,7 +153,8 @@ class Budget(msgspec.Struct, frozen=True, kw_only=True):
         # Any flush may need a few new pages, because readers still see the free ones.
         if not self._overwrites_in_place() or self._backend_free_bytes() < FULL_BYTES:
             return 0
-        return REUSABLE_SHARE * (self.stats.size_bytes - self.stats.size_in_use_bytes)
+        free_pages_bytes = self.stats.size_bytes - self.stats.size_in_use_bytes
+        return REUSABLE_SHARE * max(free_pages_bytes - self.just_freed_bytes, 0)
 
     def _log_claim_bytes(self) -> int:
         """Return what the log is about to take from the backend's volume.

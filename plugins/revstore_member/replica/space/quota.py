@@ -5,6 +5,7 @@ The quota covers the backend plus unflushed data; ``counting`` measures the back
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
 from typing import Literal, NamedTuple
 
@@ -20,6 +21,8 @@ from revstore_member.state.mvcc.store import Store
 MEASURE_INTERVAL_S = 1.0
 """The size is measured after each flush, but an engine may also change it by itself."""
 QUOTA_MARGIN_SHARE = 0.05
+DISPLACED_OVERDRAFT_BYTES = 2 << 20
+"""The reserve lends this much, so that ``has_space`` alone decides on a few puts."""
 
 
 class Room(NamedTuple):
@@ -93,7 +96,8 @@ class Space:
 
     def disk_room_bytes(self) -> float:
         """Return the writes that still fit beside the reserve."""
-        return self._reserve.room_bytes - self._store.flushes.unflushed_bytes()
+        pending = self._store.flushes.unflushed_bytes()
+        return self._reserve.room_bytes - pending - self._reserve.displaced_bytes()
 
     def has_ample_room(self, size: int) -> bool:
         """Return whether ``size`` bytes fit with a margin, so that no refusal follows."""
@@ -110,6 +114,11 @@ class Space:
         # A write may be larger than the whole quota.
         return min(size + QUOTA_MARGIN_SHARE * quota, quota / 2)
 
+    def fits_displaced(self, value_sizes: Mapping[bytes, int]) -> bool:
+        """Return whether the rows that these puts replace fit. Raises: StorageError."""
+        room = max(self.disk_room_bytes(), 0) + DISPLACED_OVERDRAFT_BYTES
+        return self._reserve.bytes_displaced_by(value_sizes) <= room
+
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit in the quota and beside the reserve."""
         pending = self._store.flushes.unflushed_bytes() + size
@@ -117,6 +126,8 @@ class Space:
             self.refusal = errors.NO_SPACE
             self.refused_bytes = size
             return False
+        if self._reserve.is_below_data:  # Saves other stores a call for each write.
+            pending += self._reserve.displaced_bytes()
         if pending > self._reserve.room_bytes:
             self.refusal = errors.DISK_FULL
             self.refused_bytes = size

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Mapping
 from math import inf
 
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from revstore.interfaces.backend import BackendStats
 from revstore.interfaces.wal import Wal
 from revstore_member.replica.member_state import ApplyProgress, MemberSummary
-from revstore_member.replica.space.budget import Budget
+from revstore_member.replica.space.budget import FLUSH_GROWTH, Budget
 from revstore_member.replica.space.volumes import Usage, Volumes
 from revstore_member.replica.storage.log_appender import LogAppender
 from revstore_member.state.mvcc.store import Store
@@ -51,6 +52,8 @@ class Reserve:
         self.room_bytes = inf
         """The bytes of writes, unflushed ones included, that leave the reserve."""
         self.is_short = False
+        self.is_below_data = False
+        """True if the room is less than the data, which small puts can all displace."""
 
     def measure(self, stats: BackendStats) -> None:
         """Update the room, given the backend's sizes."""
@@ -64,10 +67,12 @@ class Reserve:
             log_spare_bytes=log.spare_bytes,
             unflushed_bytes=self._store.flushes.unflushed_bytes(),
             unapplied_bytes=self._estimate_unapplied(),
+            just_freed_bytes=self._store.flushes.last_displaced_bytes,
             has_peers=len(self._members.member_ids) > 1,
         )
         self.room_bytes = self.budget.room_bytes()
         self.is_short = self.room_bytes < SHORT_BYTES
+        self.is_below_data = self.room_bytes < stats.size_in_use_bytes
 
     def tick(self) -> None:
         """Notice what the log and other programs have taken or freed."""
@@ -97,9 +102,23 @@ class Reserve:
         """Return whether the member can write a copy of this size, and go on working."""
         return self.measure_budget().fits_copy(size_bytes)
 
+    def displaced_bytes(self) -> int:
+        """Return the room that the copies of overwritten rows will take from writes."""
+        if not self.is_below_data:
+            return 0
+        return self._as_writes(self._store.flushes.displaced_bytes())
+
+    def bytes_displaced_by(self, value_sizes: Mapping[bytes, int]) -> int:
+        """Like ``displaced_bytes``, for puts that are to come. Raises: StorageError."""
+        return self._as_writes(self._store.flushes.bytes_displaced_by(value_sizes))
+
+    def _as_writes(self, size: int) -> int:
+        # Only an engine with a log of its own writes a copy twice.
+        return size if self.budget.engine.defers_deletes else size // FLUSH_GROWTH
+
     def fits_flush(self) -> bool:
         """Return whether the backend's volume has room for the unflushed writes."""
-        unflushed = self._store.flushes.unflushed_bytes()
+        unflushed = self._store.flushes.unflushed_bytes() + self.displaced_bytes()
         unflushed += self._store.layers.active.deletion_overhead_bytes()
         return replace(self.measure_budget(), unflushed_bytes=unflushed).fits_flush()
 

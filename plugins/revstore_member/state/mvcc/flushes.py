@@ -10,16 +10,18 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 
-from revstore.errors import PoisonedError, UsageError
+from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import Durability
 from revstore_member.state.mvcc.checked import CheckedBackend
 from revstore_member.state.mvcc.head import Head
 from revstore_member.state.mvcc.history.compaction import Compactor
 from revstore_member.state.mvcc.options import StoreOptions
-from revstore_member.state.mvcc.tables import CURRENT
+from revstore_member.state.mvcc.tables import CURRENT, REPLACED, put_key
 from revstore_member.state.mvcc.writes.disk_room import DiskRoom
+from revstore_member.state.mvcc.writes.displaced import growth_bytes
 from revstore_member.state.mvcc.writes.flush import FlushJob
 from revstore_member.state.mvcc.writes.flush_limits import FlushLimits
 from revstore_member.state.mvcc.writes.overlay import Overlay
@@ -43,6 +45,8 @@ class Flushes:
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self.limits = FlushLimits(options, backend.capabilities.flush_bytes)
         self.room = DiskRoom()
+        self.last_displaced_bytes = 0
+        """What ``displaced_bytes`` had counted for the last flush."""
 
     def reset(self, compactor: Compactor) -> None:
         """Start over with a store that has just been loaded from a synced backend."""
@@ -96,6 +100,44 @@ class Flushes:
         flushing = layers.flushing
         return layers.active.size + (0 if flushing is None else flushing.size)
 
+    def displaced_bytes(self) -> int:
+        """Estimate the growth that ``unflushed_bytes`` misses; see ``displaced``.
+
+        This reads each new change, so ask only if the disk may be too small.
+        """
+        layers = self._head.layers
+        active, flushing = layers.active, layers.flushing
+        # The view has reported any damage, and the flush will meet it too.
+        with suppress(StorageError):
+            active.displaced.add_puts(active.events, self._find_deleted)
+        active.displaced.drop_compacted(active.compacted.get(REPLACED, ()))
+        flushing_bytes = 0 if flushing is None else flushing.displaced.size_bytes
+        return active.displaced.size_bytes + flushing_bytes
+
+    def bytes_displaced_by(self, value_sizes: Mapping[bytes, int]) -> int:
+        """Return what these puts would add to ``displaced_bytes``. Raises: StorageError."""
+        records = self._head.layers.active.records
+        return sum(
+            growth_bytes(self._find_stored(key)[0], len(key) + size)
+            for key, size in value_sizes.items()
+            if records.get(key) is None
+        )
+
+    def _find_deleted(self, key: bytes) -> tuple[int, bytes | None]:
+        """See ``displaced.FindDeleted``."""
+        layers = self._head.layers
+        is_only_view = layers.parked is None and layers.flushing is None
+        if is_only_view and key in layers.active.fresh:
+            return 0, None  # The put has already found that the key is not stored.
+        return self._find_stored(key)
+
+    def _find_stored(self, key: bytes) -> tuple[int, bytes | None]:
+        """Like ``_find_deleted``, for any key."""
+        layers = self._head.layers
+        if layers.parked is not None and (mark := layers.parked.mark(key)):
+            return mark.row_bytes, put_key(mark.revision, key)
+        return len(layers.snapshot.get(CURRENT, key) or b""), None
+
     def begin(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
 
@@ -145,6 +187,7 @@ class Flushes:
         self._job = None
         layers = self._head.layers
         old = layers.snapshot
+        self.last_displaced_bytes = job.overlay.displaced.size_bytes
         layers.end_flush(self._backend.snapshot(), job.state.revision)
         old.close()
         self.size_next()

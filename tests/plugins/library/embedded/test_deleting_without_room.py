@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 import revstore
+from revstore.errors import DiskFullError
 from tests.support.faults.volumes import leave_free, settled_free_bytes, small_volume
 
 KEYS = 40
@@ -45,3 +46,37 @@ def test_deletion_fits_on_a_full_volume(tmp_path, backend, by):
             past = store.range(prefix="job/", revision=before)
             assert {pair.key: pair.value for pair in past} == values
             store.compact(store.revision)
+
+
+def put_until_refused(store, keys):
+    """Return how many of the keys got a small value."""
+    for count, key in enumerate(keys):
+        try:
+            store.put(key, "small")
+        except DiskFullError:
+            return count
+    return len(keys)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_small_puts_are_refused_before_their_old_values_fill_the_volume(
+    tmp_path, is_deleted
+):
+    """The store stays open, and a compaction makes room for the rest."""
+    keys = [b"job/%02d" % number for number in range(100)]
+    options = {"wal_options": {"segment_bytes": 1 << 20}}
+    with small_volume(tmp_path / "disk", "tmpfs", 400) as disk:
+        with revstore.open(disk / "data", **options) as store:
+            for key in keys:
+                store.put(key, bytes(VALUE_BYTES))
+        leave_free(disk / "neighbor", 40 << 20)
+        with revstore.open(disk / "data", **options) as store:
+            if is_deleted:
+                store.delete(prefix="job/")
+            with pytest.raises(DiskFullError):
+                store.txn([], [revstore.Put(key, "small") for key in keys])
+            assert 5 < put_until_refused(store, keys) < len(keys)
+            store.delete(prefix="job/")
+            store.compact(store.revision, physical=True)
+            store.put("after", "small")

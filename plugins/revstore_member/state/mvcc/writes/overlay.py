@@ -23,6 +23,7 @@ from revstore.types import Event
 from revstore_member.state.mvcc.checks.key_sums import KeySums
 from revstore_member.state.mvcc.rows.parked import ParkedView
 from revstore_member.state.mvcc.rows.records import RANGES
+from revstore_member.state.mvcc.writes.displaced import DisplacedRows
 
 _SEARCH_COST = 16
 """Finding a new key's place takes as long as sorting this many keys that are in order."""
@@ -49,6 +50,7 @@ class Overlay:
         "_unparked_end",
         "compacted",
         "dirty",
+        "displaced",
         "events",
         "expanded",
         "fetched",
@@ -86,6 +88,8 @@ class Overlay:
         """Their part of ``size``."""
         self.omitted = 0
         """Size of the rows that they omit."""
+        self.displaced = DisplacedRows()
+        """Current only after ``Flushes.displaced_bytes``."""
         self.expanded = 0
         """Number of events that range tombstones have added."""
         self.compacted: dict[str, list[bytes]] = {}

@@ -6,6 +6,7 @@ from math import inf
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from revstore.common.steps import finish
 from revstore.errors import CorruptionError
@@ -14,12 +15,17 @@ from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.backup.save import Backup
 from revstore_member.state.apply import kv, txn
+from revstore_member.state.mvcc.checked import CheckedBackend
 from revstore_member.state.mvcc.checks.hashing import hash_rows
 from revstore_member.state.mvcc.checks.scrub import Scrub, check_view
 from revstore_member.state.mvcc.options import StoreOptions
 from revstore_member.state.mvcc.reads.query import RangeQuery
 from revstore_member.state.mvcc.rows import parked
-from revstore_member.state.mvcc.rows.meta_row import STATE_KEY
+from revstore_member.state.mvcc.rows.meta_row import (
+    STATE_KEY,
+    decode_state,
+    encode_state,
+)
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.mvcc.tables import CURRENT, META, PARKED, REPLACED, put_key
 from revstore_member.state.snapshot.writer import describe, write_snapshot
@@ -281,3 +287,71 @@ def test_lost_meta_row_brings_no_key_back():
     with damage(META, STATE_KEY, lambda value: None).snapshot() as view:
         parts = [part for part in check_view(view) if part.keyspace == CURRENT]
     assert sum(len(part.rows) for part in parts) == 20
+
+
+@pytest.mark.parametrize("change", [flip, lambda value: None], ids=["flipped", "lost"])
+@pytest.mark.parametrize(
+    ("keyspace", "key"),
+    [(PARKED, b"k00015"), (CURRENT, b"k00015"), (REPLACED, put_key(42, b"k00015"))],
+)
+def test_damage_to_a_parked_row_changes_no_live_key(keyspace, key, change):
+    """A salvage gets all the live keys, and none that was deleted."""
+    with damage(keyspace, key, change).snapshot() as view:
+        parts = [part for part in check_view(view) if part.keyspace == CURRENT]
+    keys = sorted(key for part in parts for key, _ in part.rows)
+    assert keys == [b"k%05d" % number for number in [*range(10), *range(30, 40)]]
+
+
+def test_late_count_of_the_values_takes_parked_rows_for_history(backend):
+    """An upgraded store is counted only once it gets a quota."""
+    with closing(half_deleted(backend)) as store:
+        expected = store.layers.checked_view().ledger.value_bytes
+    with backend.snapshot() as view:
+        state = decode_state(view.get(META, STATE_KEY))
+    state = replace(state, ledger=replace(state.ledger, value_bytes={}))
+    batch = WriteBatch()
+    batch.put(META, STATE_KEY, encode_state(state))
+    backend.write(batch, Durability.VOLATILE)
+    reopened = CheckedBackend(backend)
+    reopened.complete_ledger(lambda: None)
+    with reopened.snapshot() as view:
+        assert view.ledger.value_bytes == expected
+
+
+def overwrite_only(store, keys):
+    pass
+
+
+def delete_and_flush(store, keys):
+    delete_range(store, keys)
+    store.flushes.flush()
+
+
+@pytest.mark.parametrize("has_tombstones", [False, True])
+@pytest.mark.parametrize(
+    "before",
+    [overwrite_only, delete_range, delete_in_one_txn, revoke, delete_and_flush],
+)
+def test_small_puts_count_the_large_rows_that_they_displace(before, has_tombstones):
+    """The flush must copy those, whether they are live, deleted or parked."""
+    store = open_store(memory_backend(), range_tombstones=has_tombstones)
+    keys = fill(store, 30, 100_000)
+    before(store, keys)
+    assert store.flushes.displaced_bytes() == 0
+    for count, key in enumerate(keys[:10], 1):
+        put(store, key)
+        put(store, key)
+        put(store, b"new" + key)
+        assert store.flushes.displaced_bytes() // 100_000 == count
+
+
+def test_compaction_spares_the_copies_of_parked_rows():
+    """That is the way out if the flush has no room for them."""
+    store = open_store(memory_backend())
+    keys = fill(store, 10, 100_000)
+    delete_and_flush(store, keys)
+    for key in keys:
+        put(store, key)
+    assert store.flushes.displaced_bytes() > 1_000_000
+    store.layers.active.compacted[REPLACED] = [put_key(12, key) for key in keys]
+    assert store.flushes.displaced_bytes() == 0
