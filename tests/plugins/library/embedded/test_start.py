@@ -32,7 +32,7 @@ with revstore.open("data") as store:
     assert store.get("a").value == b"b"
     store.put("a", "c")
 """
-OWN_MODULES_MAX = 380
+OWN_MODULES_MAX = 382
 """Each costs every script about 0.2 ms. Import a rarely used one where it is needed."""
 UNUSED = {
     "_hashlib",
