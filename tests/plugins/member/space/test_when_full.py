@@ -149,8 +149,14 @@ def test_follower_makes_room_and_holds_the_leader_back(start):
     unlimited = {"quota_bytes": 0}
     cluster = start(unlimited, {"backend": "rocksdb"}, unlimited)
     leader, follower = cluster["a"], cluster["b"]
+
+    def held_bytes():
+        """RocksDB's own figure jumps for a moment whenever it writes a memtable out."""
+        replica = follower.replica
+        return replica.space.data.total_bytes + replica.store.flushes.unflushed_bytes()
+
     assert overwrite(leader)
-    assert follower.replica.space.used_bytes() < QUOTA + 2 * VALUE_BYTES
+    assert held_bytes() < QUOTA + 2 * VALUE_BYTES
     follower.run_thread_work = lambda: None  # Now it can free nothing.
     for _ in range(VALUES_PER_QUOTA):
         call = begin_put(leader, b"busy")
@@ -158,7 +164,7 @@ def test_follower_makes_room_and_holds_the_leader_back(start):
         if call.outcome is None:
             break
     assert call.outcome is None
-    assert follower.replica.space.used_bytes() < QUOTA + 2 * VALUE_BYTES
+    assert held_bytes() < QUOTA + 2 * VALUE_BYTES
     follower.paused = True
     assert isinstance(cluster.wait(call), bytes)
     del follower.run_thread_work
