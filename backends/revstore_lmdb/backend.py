@@ -95,6 +95,7 @@ COPY_PREFIX = "copy-"
 """Directory prefix for the copies that back old read views after the map grows."""
 CLOSE_WAIT_S = 10.0
 """How long ``close`` waits for a read before it leaves the rest to another thread."""
+RELEASE_BYTES = 256 << 10
 LARGE_BATCH_ROWS = 1000
 """Batches that change at least this many rows trigger ``_release_pages``."""
 FILE_QUOTAS_MAX = 1.5
@@ -128,6 +129,7 @@ class LmdbBackend(Backend):
         self._poison_reason = ""
         self._quota_bytes = 0
         self._has_conversion_failed = False
+        self._is_prepared = False
         self._whole_reads = 0
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
@@ -222,6 +224,9 @@ class LmdbBackend(Backend):
         """See ``Backend.prepare_writes``; converts a store of layout 1."""
         with self._write_lock:
             self._check_usable()
+            if not self._is_prepared:
+                self._is_prepared = True
+                self._release_pages_if_short()
             if self._is_padded or self._has_conversion_failed or self._rewrite:
                 return
             path = f"{self._directory}"
@@ -335,6 +340,18 @@ class LmdbBackend(Backend):
     def _spare_view(self) -> Snapshot | None:
         is_full = len(self.views.all()) >= self._options.readers_max
         return None if is_full else self.snapshot()
+
+    def _release_pages_if_short(self) -> None:
+        """Make the last run's free pages usable, if the disk could not stand in for them.
+
+        The reported sizes count them as free, so the owner's first batch may need them.
+        """
+        stats = self.stats()
+        free_pages_bytes = stats.size_bytes - stats.size_in_use_bytes
+        # The commit itself needs a few pages.
+        if RELEASE_BYTES < shutil.disk_usage(self._directory).free < free_pages_bytes:
+            with self._writing((), Durability.ORDERED):
+                self._release_pages()
 
     def _release_pages(self) -> None:
         """Let the next batch reuse the pages that the last one replaced.

@@ -148,7 +148,7 @@ def open_replica(
         backend.prepare_writes()
         if settings.quota_bytes > 0 or settings.when_full == "compact":
             store.backend.complete_ledger(start.on_batch)
-            store.renew_snapshot()
+        store.renew_snapshot()
         local_id, _ = entries.decode_metadata(wal.recovery().metadata)
         if storage.notes is not None:
             convert_notes(storage.notes, wal, store, local_id, unix_time)
