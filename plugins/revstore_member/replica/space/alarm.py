@@ -12,6 +12,7 @@ from contextlib import suppress
 from math import inf
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore import errors
 from revstore.common import logs
@@ -53,6 +54,8 @@ class Claim(msgspec.Struct, frozen=True):
     """The applied index at that time. Requests up to it are about earlier alarms."""
     refused_bytes: int = 0
     """The write that did not fit."""
+    proposals: int = 1
+    """A member that cannot apply entries repeats its request, and all may be logged."""
 
 
 class SpaceAlarm:
@@ -102,8 +105,9 @@ class SpaceAlarm:
         self._claim = claim = _read_claim(notes)
         self._unseen = 0
         """How many of this member's proposals of the alarm may still be applied."""
-        if claim and not (self.is_raised and progress.applied > claim.after_index):
-            self._unseen = 1
+        if claim is not None:
+            has_seen_one = self.is_raised and progress.applied > claim.after_index
+            self._unseen = claim.proposals - has_seen_one
         events.alarm_applied.add(self._on_applied)
 
     @property
@@ -168,6 +172,8 @@ class SpaceAlarm:
             is_back = self._clock.now() < self._cleared_at + HOLD_MAX_S
             self._hold_s = min(2 * self._hold_s, HOLD_MAX_S) if is_back else HOLD_S
             self._set_claim(Claim(self._progress.applied, refused_bytes))
+        else:
+            self._set_claim(replace(self._claim, proposals=self._claim.proposals + 1))
         LOG.warn(
             f"{WARNINGS[self._space.room().limit]}; writes then resume by themselves",
             quota_bytes=self._settings.quota_bytes,
@@ -235,7 +241,8 @@ class SpaceAlarm:
         if claim == self._claim:
             return
         self._claim = claim
-        self._unseen = 0
+        if claim is None:
+            self._unseen = 0
         if self._notes is None:
             return
         note = None if claim is None else msgspec.json.encode(claim)

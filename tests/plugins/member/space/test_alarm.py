@@ -5,6 +5,7 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.proto.rpc_pb2 import CORRUPT, NOSPACE
+from revstore_member.replica.peers.codec import decode_message
 from tests.plugins.member.space.filling import (
     alarms,
     delete_and_compact,
@@ -133,6 +134,25 @@ def test_lost_proposal_claims_no_later_alarm(tmp_path):
         operate(leader, "ACTIVATE", follower.id)
         cluster.advance(5)
         assert alarms(leader) == [(follower.id, NOSPACE)]
+
+
+@pytest.mark.parametrize("how", ["not", "close", "crash"])
+@pytest.mark.parametrize("attempts", [2, 3])
+def test_repeated_requests_are_all_its_own(tmp_path, attempts, how):
+    """A member that gets no entries asks again, and later applies all its requests."""
+    with VirtualCluster(tmp_path, quota_bytes=100_000) as cluster:
+        leader, follower = cluster.elect("a"), cluster["c"]
+
+        def has_entries_for_follower(sender, to, data):
+            return to == follower.id and data[0] != 0 and decode_message(data).entries
+
+        cluster.should_drop = has_entries_for_follower
+        for _ in range(attempts):
+            assert put(follower, size=200_000) == errors.NO_SPACE
+        assert alarms(leader) == [(follower.id, NOSPACE)]
+        restart(follower, how)
+        cluster.stop_dropping()
+        cluster.until(lambda: not alarms(leader))
 
 
 def test_rejected_writes_stay_out_of_the_log(tmp_path):
