@@ -51,6 +51,8 @@ def _link_to_memory(path: Path, cleanup: ExitStack) -> bool:
     try:
         handle = os.memfd_create("revstore-readers")
         cleanup.callback(os.close, handle)
+        # The link goes first, or it would lead to whichever file gets that number next.
+        cleanup.callback(path.unlink, missing_ok=True)
         # With our pid instead of "self", the link means nothing to a later process.
         path.symlink_to(f"{os.path.realpath('/proc/self/fd')}/{handle}")
         with path.open("r+b") as file:

@@ -43,7 +43,8 @@ TARGETS = (
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     """Share a store between four processes, beside SQLite and diskcache."""
-    shared, sqlite, diskcache, unshared = (Subject(name, name) for name in OPENERS)
+    # The name alone selects the opener.
+    shared, sqlite, diskcache, unshared = (Subject(name, "lmdb") for name in OPENERS)
     keys, seconds = (100, 0.05) if small else (KEYS, 2.0)
     return [
         (CallsBenchmark("processes", 4, keys, seconds), [shared, sqlite, diskcache]),

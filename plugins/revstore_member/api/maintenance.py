@@ -99,10 +99,9 @@ def _defragment(context: RequestContext, request: rpc_pb2.DefragmentRequest) -> 
 
     # Otherwise the copy would keep the rows that an earlier compaction is still deleting.
     def after_compaction() -> None:
-        store = replica.store
         if replica.stopped:
             context.call.fail(errors.STOPPED)
-        elif store.compaction_pending() and store.removed_revision < compact_revision:
+        elif replica.store.is_deleting_up_to(compact_revision):
             replica.schedule(after_compaction, COMPACTION_POLL_S)
         else:
             replica.defragment(context.then(lambda: context.call.reply(b"")))

@@ -178,6 +178,8 @@ def test_full_disk_loses_nothing(release, backend, tmp_path, monkeypatch, caplog
     caplog.set_level(logging.INFO, "revstore")
     try:
         directory = released_data.unpack(archive, disk)
+        for unused in directory.rglob("lock.mdb"):
+            unused.unlink()  # The first start would delete it, and so have room.
         ballast, errors = disk / "ballast", []
         with ballast.open("wb", buffering=0) as file:
             size = file.write(bytes(16 << 20))

@@ -475,6 +475,10 @@ class Store(Head):
         """Return whether compacted rows remain to be deleted."""
         return self._compactor.pending()
 
+    def is_deleting_up_to(self, revision: int) -> bool:
+        """Return whether compacted rows up to a revision remain, and no reader pins them."""
+        return self._compactor.is_deleting_up_to(revision)
+
     def compaction_step(self) -> bool:
         """Run a bounded step of compaction.
 

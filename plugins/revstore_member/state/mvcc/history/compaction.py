@@ -120,6 +120,10 @@ class Compactor:
         """Keep the hashes of the next few compactions, whatever the options say."""
         self._requested_hashes = _HASHES_MAX
 
+    def is_deleting_up_to(self, revision: int) -> bool:
+        """Return whether rows up to a revision are about to go. A pin may last long."""
+        return self.pending() and self.finished < min([revision, *self._pins])
+
     def pending(self) -> bool:
         """Return whether there are rows to delete."""
         return bool(self._pending)
