@@ -99,7 +99,8 @@ def test_shrinks_by_itself_under_readers(tmp_path, backend):
         reader.start()
         try:
             store.compact()
-            wait_for(lambda: store.size().file_bytes < 3 * MB, "smaller files")
+            # Up to 4 MiB may stay free beside the megabyte of data.
+            wait_for(lambda: store.size().file_bytes < 6 * MB, "smaller files")
         finally:
             is_done.set()
             reader.join()
