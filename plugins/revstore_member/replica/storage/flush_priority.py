@@ -65,7 +65,7 @@ class FlushPriority:
     def is_urgent(self) -> bool:
         """Return whether writes wait for the flush, which calls this at each pause."""
         self._end_silence()
-        return self._is_polling or self._store.flushes.overloaded()
+        return self._is_polling or self._store.flushes.is_past_limits()
 
     def must_wait(self) -> bool:
         """Return whether entries should wait. If so, a pump follows."""

@@ -94,6 +94,10 @@ class Flushes:
             layers.active.count_unparked(layers.parked)
         return self.limits.is_exceeded(layers)
 
+    def is_past_limits(self) -> bool:
+        """Like ``overloaded``, as of its last count. Any thread may call this."""
+        return self.limits.is_exceeded(self._head.layers)
+
     def unflushed_bytes(self) -> int:
         """Estimate backend growth once everything has been flushed."""
         layers = self._head.layers
