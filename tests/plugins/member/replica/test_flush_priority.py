@@ -117,3 +117,18 @@ def test_other_shells_never_wait(shell):
     put(shell, BEHIND_EVENTS)
     pause(shell)
     assert put(shell)
+
+
+def test_flush_thread_counts_no_parked_rows(shell, monkeypatch):
+    """Counting iterates over the active overlay, which the store's thread changes."""
+    layers = shell.replica.store.layers
+    counts = []
+    with monkeypatch.context() as patch:
+        patch.setattr(layers, "parked", object())
+        patch.setattr(
+            type(layers.active), "count_unparked", lambda *_: counts.append(1)
+        )
+        pause(shell)
+        assert not counts
+        shell.replica.store.flushes.overloaded()
+        assert counts
