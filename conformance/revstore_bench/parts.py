@@ -57,7 +57,7 @@ class Part(msgspec.Struct, frozen=True):
         return f"{self.name}:{options}" if options else self.name
 
     def capabilities(self) -> Any:
-        return PluginManager().find(ROLES[self.role], self.name).capabilities
+        return PluginManager().find(ROLES[self.role], self.name).capabilities  # type: ignore[union-attr]  # these four kinds have them
 
     def url(self, port: int) -> str:
         """Return a transport's URL without TLS, in its own scheme if it has one."""

@@ -24,6 +24,7 @@ from revstore.common.closing import Closing
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces import channel, external_log, peers
 from revstore.plugin.descriptors import small_options
+from revstore.plugin.listing import installed_plugins
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
 from revstore_conformance.failures import Unsupported, child_error, summarize
@@ -98,7 +99,7 @@ def find(display_name: str, **settings: Any) -> Subject:
         UsageError: the name is ambiguous.
     """
     kind, _, name = display_name.rpartition(":")
-    installed = PluginManager().all()
+    installed = installed_plugins(PluginManager())
     matches = [p for p in installed if p.name == name and kind in ("", p.kind)]
     if not matches:
         names = ", ".join(sorted({plugin.name for plugin in installed}))
@@ -138,7 +139,7 @@ class PluginUnderTest(Closing):
         self.subject = subject
         self.seed = subject.seed
         self.plugin = subject.descriptor()
-        self.capabilities = self.plugin.capabilities
+        self.capabilities: Any = getattr(self.plugin, "capabilities", None)
         self.forced_options: dict[str, Any] = {}
         """Options that the current check needs, whatever the user has set."""
         if (subject.module, subject.name) in _hung_plugins:

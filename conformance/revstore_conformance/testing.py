@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
-from revstore.plugin import KINDS
+from revstore.plugin.kinds import ALL_KINDS
+from revstore.plugin.listing import LISTENER
 from revstore_conformance.checks import run_check
 from revstore_conformance.harness import Check, Subject, find
 from revstore_conformance.verdict import Verdict
 
-_PACKAGES = {f"revstore_conformance.{kind}" for kind in KINDS}
+_PACKAGES = {f"revstore_conformance.{kind}" for kind in (*ALL_KINDS, LISTENER)}
 pytest.register_assert_rewrite(*(_PACKAGES - sys.modules.keys()))
 
 

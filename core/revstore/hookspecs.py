@@ -139,6 +139,27 @@ class TransportPlugin(_Descriptor, frozen=True, kw_only=True):
     factory: Callable[[Any], Transport]
 
 
+class PolicyPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a policy, which may refuse writes."""
+
+    factory: Callable[[Any], Any]
+    """``factory(options)`` returns a ``revstore.interfaces.policy.Policy``."""
+
+
+class AuthenticatorPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes an authenticator, which checks passwords elsewhere."""
+
+    factory: Callable[[Any], Any]
+    """``factory(options)`` returns a ``revstore.interfaces.authenticator.Authenticator``."""
+
+
+class LayerPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a layer, which changes values on their way to the backend and the log."""
+
+    factory: Callable[[Any], Any]
+    """``factory(options)`` returns a ``revstore.interfaces.layer.Layer``."""
+
+
 class CommandPlugin(msgspec.Struct, frozen=True, kw_only=True):
     """A command or a group of commands, run as ``revstore NAME``."""
 
@@ -228,7 +249,15 @@ class RendererPlugin(msgspec.Struct, frozen=True, kw_only=True):
     """``check`` gets the writes with one of these in their key or in either value."""
 
 
-Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin
+Plugin = (
+    BackendPlugin
+    | WalPlugin
+    | ConsensusPlugin
+    | TransportPlugin
+    | PolicyPlugin
+    | AuthenticatorPlugin
+    | LayerPlugin
+)
 
 
 @hookspec
@@ -249,6 +278,23 @@ def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> 
 @hookspec
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
     """Register transports by calling ``register`` once for each."""
+
+
+@hookspec
+def revstore_register_policy(register: Callable[[PolicyPlugin], None]) -> None:
+    """Register policies by calling ``register`` once for each."""
+
+
+@hookspec
+def revstore_register_authenticator(
+    register: Callable[[AuthenticatorPlugin], None],
+) -> None:
+    """Register authenticators by calling ``register`` once for each."""
+
+
+@hookspec
+def revstore_register_layer(register: Callable[[LayerPlugin], None]) -> None:
+    """Register layers by calling ``register`` once for each."""
 
 
 @hookspec

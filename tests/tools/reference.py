@@ -20,7 +20,7 @@ import click
 import msgspec
 import msgspec.inspect
 
-from revstore.plugin.kinds import KINDS
+from revstore.plugin.kinds import ALL_KINDS
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import is_secret
 from revstore.plugin.sources import RESTRICT_VARIABLE
@@ -87,7 +87,7 @@ def options_page() -> str:
     """Return ``docs/reference/plugin-options.md``."""
     manager = PluginManager({RESTRICT_VARIABLE: ""})
     lines = [_OPTIONS_HEAD]
-    for kind in KINDS:
+    for kind in ALL_KINDS:
         for name in manager.names(kind):
             plugin = manager.find(kind, name)
             lines.append(f"## `[{kind}.{name}]`\n\nSummary: {plugin.summary}\n")

@@ -22,8 +22,11 @@ from revstore.common import logs
 from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError
-from revstore.hookspecs import API_VERSION
+from revstore.hookspecs import API_VERSION, PluginFlag
 from revstore.plugin.doctor import diagnose
+from revstore.plugin.kinds import KINDS
+from revstore.plugin.listeners import flags_help, listener_plugins
+from revstore.plugin.listing import LISTENER, installed_plugins
 from revstore.plugin.load import TRACE_VARIABLE
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import is_secret, redact_options
@@ -41,9 +44,10 @@ def _manager() -> PluginManager:
 
 def _find_reports(manager: PluginManager, name: str) -> list[PluginReport]:
     """Return all plugins with this name, which is unique only within a kind."""
-    reports = [report for report in manager.all() if report.name == name]
+    installed = installed_plugins(manager)
+    reports = [report for report in installed if report.name == name]
     if not reports:
-        known = sorted({report.name for report in manager.all()})
+        known = sorted({report.name for report in installed})
         hint = f"{did_you_mean(name, known)} (installed: {', '.join(known)})"
         raise PluginError(f"unknown plugin {name!r}{hint}")
     return reports
@@ -58,7 +62,7 @@ def plugins() -> None:
 @_JSON_OPTION
 def list_plugins(as_json: bool) -> None:
     """List every plugin, without loading any driver."""
-    reports = _manager().all()
+    reports = installed_plugins(_manager())
     rows = [
         (
             report.name,
@@ -130,7 +134,7 @@ def doctor(name: str, as_json: bool) -> None:
     manager = _manager()
     results, lines = [], []
     broken = 0
-    for report in _find_reports(manager, name) if name else manager.all():
+    for report in _find_reports(manager, name) if name else installed_plugins(manager):
         problem = diagnose(manager, report)
         is_skipped = bool(problem) and not name and report.status == "driver missing"
         broken += bool(problem) and not is_skipped
@@ -162,15 +166,19 @@ def _details(
     detail = asdict(report)
     if report.status not in ("ok", "driver missing"):
         return detail
+    if report.kind == LISTENER:
+        (listener,) = [p for p in listener_plugins() if p.name == report.name]
+        return detail | {"flags": msgspec.to_builtins(dict(listener.flags))}
     try:
         plugin = manager.find(report.kind, report.name)  # type: ignore[call-overload]  # the kind is only known at run time
     except PluginError as exc:
         return detail | {"detail": str(exc)}
     detail["extra"] = plugin.extra
     detail["api_version"] = plugin.api_version or API_VERSION
+    capabilities = asdict(plugin.capabilities) if report.kind in KINDS else {}
     detail["capabilities"] = {
         name: value.name if isinstance(value, Enum) and not as_json else value
-        for name, value in asdict(plugin.capabilities).items()
+        for name, value in capabilities.items()
     }
     defaults = redact_options(plugin.options, asdict(plugin.options()))
     flags = {option: f"--{flag}" for flag, option in plugin.followed_flags().items()}
@@ -212,12 +220,16 @@ def _describe(detail: dict[str, Any]) -> Iterator[str]:
     yield f"  status        {detail['status']}"
     if detail["detail"]:
         yield f"  problem       {detail['detail']}"
+    if "flags" in detail:
+        flags = {name: PluginFlag(**flag) for name, flag in detail["flags"].items()}
+        yield f"  flags{flags_help(flags)}"
     if "capabilities" not in detail:
         return
     yield f"  api version   {detail['api_version']}"
     if detail["extra"]:
         yield f"  driver        {install_hint(detail['extra'], distribution)}"
-    yield "  capabilities"
+    if detail["capabilities"]:
+        yield "  capabilities"
     for name, value in detail["capabilities"].items():
         yield f"    {name} = {value}"
     yield "  options" if detail["options"] else "  options       none"

@@ -20,6 +20,7 @@ from revstore.hookspecs import (
     LOG_FLAG_OPTIONS,
     CommandPlugin,
     ConsensusPlugin,
+    ListenerPlugin,
     Plugin,
 )
 from revstore.plugin.options import OptionText, convert_options
@@ -54,8 +55,10 @@ def options_to_try(plugin: Plugin) -> list[dict[str, Any]]:
     return [_check_values(plugin, "options_to_try", values) for values in sets]
 
 
-def check_option_uses(plugin: Plugin) -> None:
+def check_option_uses(plugin: Plugin | ListenerPlugin) -> None:
     """Raise PluginError for the mistakes that need not stop a server."""
+    if not isinstance(plugin, Plugin):
+        return  # A listener has flags in place of options.
     small_options(plugin)
     options_to_try(plugin)
     followed = plugin.flag_options.items() - LOG_FLAG_OPTIONS.items()

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import inspect
 import tempfile
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
 from msgspec.structs import replace
 
-from revstore.errors import PluginError, RevstoreError
+from revstore.errors import ConfigError, PluginError, RevstoreError
 from revstore.interfaces.backend import Backend, Durability, Snapshot, WriteBatch
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport
 from revstore.interfaces.wal import Wal
 from revstore.plugin.descriptors import check_option_uses
-from revstore.plugin.kinds import KINDS
+from revstore.plugin.kinds import ALL_KINDS, OPTIONAL_KINDS, Kind, get_interface
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.report import PluginReport
 from revstore.types import ConfState, Entry, HardState
@@ -70,7 +70,7 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
 
 
 def _smoke_test(manager: PluginManager, report: PluginReport, directory: Path) -> None:
-    if report.kind in KINDS:
+    if report.kind in ALL_KINDS:
         check_option_uses(manager.find(report.kind, report.name))
     if report.kind == "backend":
         for _ in range(2):  # Open twice to verify that close() releases the lock.
@@ -84,6 +84,8 @@ def _smoke_test(manager: PluginManager, report: PluginReport, directory: Path) -
         _exercise_consensus(manager, report)
     elif report.kind == "transport":
         check_signatures(manager.make_transport(report.name), Transport)
+    elif report.kind in OPTIONAL_KINDS:
+        _exercise_optional(manager, report.kind, report)
 
 
 def check_signatures(instance: object, interface: type) -> None:
@@ -104,6 +106,19 @@ def check_signatures(instance: object, interface: type) -> None:
                 f"{type(instance).__name__}.{name}{actual} must match "
                 f"the interface signature: {name}{expected}"
             )
+
+
+def _exercise_optional(
+    manager: PluginManager, kind: Kind, report: PluginReport
+) -> None:
+    if report.status == "driver missing":
+        raise PluginError(report.detail)
+    # The factory may insist on an option that only the user knows, such as a key.
+    with suppress(ConfigError):
+        instance = getattr(manager, f"make_{kind}")(report.name)
+        check_signatures(instance, get_interface(kind))
+        if hasattr(instance, "close"):
+            instance.close()
 
 
 def _exercise_consensus(manager: PluginManager, report: PluginReport) -> None:

@@ -1,41 +1,52 @@
-"""The four plugin kinds."""
+"""The kinds of plugin in the entry point group ``revstore``.
+
+A member has one plugin of each of the four ``KINDS``. It has those of the
+``OPTIONAL_KINDS`` only if its configuration names them.
+"""
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Literal
 
-import msgspec
-
 from revstore.hookspecs import (
+    AuthenticatorPlugin,
     BackendPlugin,
     ConsensusPlugin,
+    LayerPlugin,
     Plugin,
+    PolicyPlugin,
     TransportPlugin,
     WalPlugin,
 )
-from revstore.interfaces.backend import Backend, BackendCapabilities
-from revstore.interfaces.consensus import Consensus, ConsensusCapabilities
-from revstore.interfaces.transport import Transport, TransportCapabilities
-from revstore.interfaces.wal import Wal, WalCapabilities
 
-Kind = Literal["consensus", "transport", "wal", "backend"]
+Kind = Literal[
+    "consensus", "transport", "wal", "backend", "policy", "authenticator", "layer"
+]
 
+KINDS: tuple[Kind, ...] = ("consensus", "transport", "wal", "backend")
+OPTIONAL_KINDS: tuple[Kind, ...] = ("policy", "authenticator", "layer")
+ALL_KINDS = (*KINDS, *OPTIONAL_KINDS)
 
-class KindTypes(msgspec.Struct, frozen=True):
-    descriptor: type[Plugin]
-    capabilities: type
-    interface: type
-
-
-TYPES: dict[Kind, KindTypes] = {
-    "consensus": KindTypes(ConsensusPlugin, ConsensusCapabilities, Consensus),
-    "transport": KindTypes(TransportPlugin, TransportCapabilities, Transport),
-    "wal": KindTypes(WalPlugin, WalCapabilities, Wal),
-    "backend": KindTypes(BackendPlugin, BackendCapabilities, Backend),
+DESCRIPTORS: dict[Kind, type[Plugin]] = {
+    "consensus": ConsensusPlugin,
+    "transport": TransportPlugin,
+    "wal": WalPlugin,
+    "backend": BackendPlugin,
+    "policy": PolicyPlugin,
+    "authenticator": AuthenticatorPlugin,
+    "layer": LayerPlugin,
 }
-KINDS = tuple(TYPES)
-HOOKS = {kind: f"revstore_register_{kind}" for kind in KINDS}
+HOOKS = {kind: f"revstore_register_{kind}" for kind in ALL_KINDS}
 
 
 def get_kind(plugin: Plugin) -> Kind:
-    return next(kind for kind in KINDS if isinstance(plugin, TYPES[kind].descriptor))
+    return next(kind for kind in ALL_KINDS if isinstance(plugin, DESCRIPTORS[kind]))
+
+
+def get_interface(kind: Kind) -> type:
+    """Return a kind's base class. A start does not import those that it does not use."""
+    interface: type = getattr(
+        import_module(f"revstore.interfaces.{kind}"), kind.capitalize()
+    )
+    return interface

@@ -17,7 +17,7 @@ from revstore.errors import ConfigError, UsageError
 from revstore.hookspecs import LISTENERS_GROUP, ListenerPlugin, PluginFlag, Restorer
 from revstore.interfaces.listener import Listener
 from revstore.plugin.load import load_descriptors
-from revstore.plugin.sources import installed_sources
+from revstore.plugin.sources import Source, installed_sources
 
 LOG = logs.get(__name__)
 
@@ -28,19 +28,35 @@ FlagValues = Mapping[str, Any]
 @cache
 def listener_plugins() -> tuple[ListenerPlugin, ...]:
     """Return the installed plugins; a broken one is logged and skipped."""
-    plugins: list[ListenerPlugin] = []
-    for source in installed_sources(os.environ, LISTENERS_GROUP):
+    plugins = []
+    for _, plugin in load_listeners(os.environ):
+        if isinstance(plugin, str):
+            LOG.warn(plugin)
+        else:
+            plugins.append(plugin)
+    return tuple(plugins)
+
+
+def load_listeners(
+    environ: Mapping[str, str],
+) -> Iterator[tuple[Source, ListenerPlugin | str]]:
+    """Yield each installed plugin, or the reason why it is unusable, with its source."""
+    flags: set[str] = set()
+    for source in installed_sources(environ, LISTENERS_GROUP):
         try:
             hook = "revstore_register_listener"
-            for plugin in load_descriptors(source, hook, ListenerPlugin):
+            plugins = load_descriptors(source, hook, ListenerPlugin)
+            if not plugins:
+                raise ValueError(f"it registers nothing; it needs the hook {hook}")
+            for plugin in plugins:
                 if plugin.name not in plugin.flags:
                     raise ValueError(f"it needs a flag named {plugin.name!r}")
-                if taken := {f for p in plugins for f in p.flags} & plugin.flags.keys():
+                if taken := flags & plugin.flags.keys():
                     raise ValueError(f"another plugin has the flag --{min(taken)}")
-                plugins.append(plugin)
+                flags.update(plugin.flags)
+                yield source, plugin
         except Exception as exc:
-            LOG.warn(f"cannot load the listener from {source.describe()}: {exc!r}")
-    return tuple(plugins)
+            yield source, f"cannot load the listener from {source.describe()}: {exc!r}"
 
 
 def listener_flags() -> dict[str, PluginFlag]:

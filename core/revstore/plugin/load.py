@@ -14,7 +14,7 @@ from revstore.common import logs
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, GROUP, Plugin
 from revstore.plugin.descriptors import check_fields
-from revstore.plugin.kinds import HOOKS, TYPES, get_kind
+from revstore.plugin.kinds import DESCRIPTORS, HOOKS, get_kind
 from revstore.plugin.sources import CORE_DISTRIBUTION, Source
 
 T = TypeVar("T")
@@ -76,7 +76,7 @@ def check_descriptor(plugin: Plugin, where: str) -> None:
             f"{where} targets plugin API version {version}, but this release "
             f"supports version {API_VERSION}; {advice}"
         )
-    check_fields(plugin, TYPES[get_kind(plugin)].descriptor, where)
+    check_fields(plugin, DESCRIPTORS[get_kind(plugin)], where)
 
 
 def load_descriptors(source: Source, hook: str, expected: type[T]) -> list[T]:
@@ -130,7 +130,7 @@ def _call_hooks(module: ModuleType, where: str, trace: bool) -> list[Plugin]:
         except Exception as exc:
             raise PluginError(f"{where}: {hook} failed: {exc!r}") from exc
         for plugin in registered:
-            if not isinstance(plugin, expected := TYPES[kind].descriptor):
+            if not isinstance(plugin, expected := DESCRIPTORS[kind]):
                 types = f"a {expected.__name__}, not a {type(plugin).__name__}"
                 raise PluginError(f"{where}: {hook} must register {types}")
             plugins.append(plugin)

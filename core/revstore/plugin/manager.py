@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Literal, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from msgspec.structs import replace
 
@@ -33,7 +33,7 @@ from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal
 from revstore.plugin.consensus_capabilities import check_membership
-from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
+from revstore.plugin.kinds import ALL_KINDS, Kind, get_interface, get_kind
 from revstore.plugin.load import (
     TRACE_VARIABLE,
     check_descriptor,
@@ -49,6 +49,11 @@ from revstore.plugin.sources import (
     Source,
     installed_sources,
 )
+
+if TYPE_CHECKING:
+    from revstore.interfaces.authenticator import Authenticator
+    from revstore.interfaces.layer import Layer
+    from revstore.interfaces.policy import Policy
 
 Options = Mapping[str, Any] | None
 
@@ -121,7 +126,7 @@ class PluginManager:
         reports = [report for source in sources for report in self._report(source)]
         for (kind, name), plugin in self._registered.items():
             reports += [PluginReport(name, kind, IN_PROCESS, "", "ok", plugin.summary)]
-        rank = [*KINDS, ""].index
+        rank = [*ALL_KINDS, ""].index
         return sorted(reports, key=lambda r: (rank(r.kind), r.name, r.distribution))
 
     def convert_options(self, kind: Kind, name: str, options: Options = None) -> Any:
@@ -195,6 +200,18 @@ class PluginManager:
         """Create a transport without starting it."""
         return cast(Transport, self._make("transport", name, options))
 
+    def make_policy(self, name: str, options: Options = None) -> Policy:
+        """Create a policy."""
+        return cast("Policy", self._make("policy", name, options))
+
+    def make_authenticator(self, name: str, options: Options = None) -> Authenticator:
+        """Create an authenticator."""
+        return cast("Authenticator", self._make("authenticator", name, options))
+
+    def make_layer(self, name: str, options: Options = None) -> Layer:
+        """Create a layer."""
+        return cast("Layer", self._make("layer", name, options))
+
     def _make(self, kind: Kind, name: str, options: Options, *args: Any) -> object:
         """Call a plugin's factory, translating any failure into a revstore error."""
         plugin, source = self._find(kind, name)
@@ -225,15 +242,15 @@ class PluginManager:
             cause = f"{type(exc).__name__}: {exc}"
             text = f"{owner} cannot be created: {cause}; {advice}"
             raise PluginError(text) from safe_cause(exc)
-        if not isinstance(instance, interface := TYPES[kind].interface):
+        if not isinstance(instance, interface := get_interface(kind)):
             types = f"{type(instance).__name__} instead of {interface.__name__}"
             raise PluginError(f"the factory for {owner} returned {types}; {advice}")
         return instance
 
     def _find(self, kind: Kind, name: str) -> tuple[Plugin, Source]:
-        if kind not in KINDS:
+        if kind not in ALL_KINDS:
             raise PluginError(
-                f"unknown plugin kind {kind!r}; valid kinds are {', '.join(KINDS)}"
+                f"unknown plugin kind {kind!r}; valid kinds are {', '.join(ALL_KINDS)}"
             )
         source = self._resolve(kind, name)
         if source.distribution == IN_PROCESS:

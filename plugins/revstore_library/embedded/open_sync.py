@@ -73,7 +73,9 @@ def open_store(
     ``backend`` is "lmdb", "rocksdb" or "memory". It defaults to whatever the directory
     already uses, or "lmdb" for a new one. ``timeout_s`` is how long to wait if another
     process has the directory open. ``wal``, ``consensus``, ``backend_options``,
-    ``wal_options`` and ``plugins`` configure the corresponding components.
+    ``wal_options`` and ``plugins`` configure the corresponding components. ``policy``
+    and ``layer`` enable such plugins: pass a name, a list of names, or a dict of each
+    plugin's options by its name.
 
     With ``shared``, any number of processes on this machine can have the directory open,
     if all pass the same settings. With True, one of them runs the store. With "process",

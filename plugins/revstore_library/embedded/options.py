@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
 from revstore.common.paths import AnyPath
 from revstore.plugin.manager import PluginManager
+
+PluginNames = str | Sequence[str] | Mapping[str, Mapping[str, Any]]
+"""A plugin's name, several names, or each plugin's options by its name."""
 
 
 class _MemberOptions(TypedDict, total=False):
@@ -74,6 +77,8 @@ class OpenSettings(_MemberOptions, _ArchiveOptions, total=False):
     """The keywords that the plain form of ``open_store`` does not spell out."""
 
     call_timeout_s: float | None
+    policy: PluginNames | None
+    layer: PluginNames | None
 
 
 class OpenOptions(OpenSettings, total=False):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +24,7 @@ from revstore_member.replica.startup.datadir import has_data, read_manifest
 
 if TYPE_CHECKING:
     from revstore_library.embedded.configured import Configuration
+    from revstore_library.embedded.options import PluginNames
     from revstore_library.embedded.sharing.standby import StandbyShell
 
 LOG = logs.get(__name__)
@@ -39,6 +40,7 @@ TUNABLE = {
     for field in msgspec.structs.fields(MemberSettings)
     if field.name
     not in ("data_dir", "backend", "wal", "consensus", "certificate_users")
+    and field.name not in ("policies", "authenticator", "layers")
     and field.name not in ("listener_flags", "deployment")
 }
 """The settings that a program may change, with their types."""
@@ -128,6 +130,8 @@ def make_settings(
     wal: str | None = None,
     wal_options: Mapping[str, Any] | None = None,
     consensus: str | None = None,
+    policy: PluginNames | None = None,
+    layer: PluginNames | None = None,
     **settings: Any,
 ) -> MemberSettings:
     """Build the settings.
@@ -153,7 +157,7 @@ def make_settings(
     stored = _stored_plugins(directory)
     from_profile = source.plugins(from_profile=True) if source else {}
     converts = settings.get("convert_backend", source and source.converts_backend)
-    layers: list[Mapping[Kind, Any]] = [
+    choices: list[Mapping[Kind, Any]] = [
         chosen,
         source.plugins(from_profile=False) if source else {},
         {"backend": from_profile.get("backend")} if converts else {},
@@ -161,8 +165,8 @@ def make_settings(
         from_profile,
         defaults.plugins,
     ]
-    names = {kind: next(x[kind] for x in layers if x.get(kind)) for kind in chosen}
-    is_chosen = any(layer.get("backend") for layer in layers[:2])
+    names = {kind: next(x[kind] for x in choices if x.get(kind)) for kind in chosen}
+    is_chosen = any(choice.get("backend") for choice in choices[:2])
     wanted = from_profile.get("backend", names["backend"])
     if not is_chosen and wanted != names["backend"]:
         LOG.warn(
@@ -183,6 +187,11 @@ def make_settings(
             **(given.get(kind) or {}),
         }
         fields[kind] = PluginChoice(name, options)
+    if policy is not None:
+        fields["policies"] = _choices("policy", policy, fields.get("policies", ()))
+    if layer is not None:
+        fields["layers"] = _choices("layer", layer, fields.get("layers", ()))
+    fields.pop("authenticator", None)  # A program does not log in to its own store.
     # Calls run as "root"; see ``services``.
     fields |= {**settings, "data_dir": directory, "certificate_users": True}
     fields["listener_flags"] = {**fields.get("listener_flags", {}), **flags}
@@ -194,6 +203,29 @@ def make_settings(
     elif "auto_compaction_mode" in settings and RETENTION not in fields:
         LOG.warn(f"auto_compaction_mode has no effect without {RETENTION}")
     return MemberSettings(**fields)
+
+
+def _choices(
+    keyword: str, given: PluginNames, configured: Sequence[PluginChoice]
+) -> tuple[PluginChoice, ...]:
+    """Convert ``policy`` or ``layer``; a plugin keeps its options from the file."""
+    if isinstance(given, str):
+        given = [name.strip() for name in given.split(",") if name.strip()]
+    try:
+        plugins = msgspec.convert(given, list[str] | dict[str, dict[str, Any]])
+    except msgspec.ValidationError as exc:
+        raise UsageError(
+            f"{keyword} is invalid: {exc}; pass a name, a list of names, or a dict of "
+            "each plugin's options by its name"
+        ) from None
+    if len(set(plugins)) < len(plugins):
+        raise UsageError(f"{keyword} names a plugin twice")
+    in_file = {choice.name: choice.options for choice in configured}
+    options = plugins if isinstance(plugins, dict) else {}
+    return tuple(
+        PluginChoice(name, {**in_file.get(name, {}), **options.get(name, {})})
+        for name in plugins
+    )
 
 
 def _retention(given: str | float, by_revision: bool) -> float:

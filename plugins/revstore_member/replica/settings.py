@@ -49,6 +49,9 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The options for reading that other backend."""
     wal: PluginChoice = PluginChoice("segment")
     consensus: PluginChoice = PluginChoice("solo")
+    policies: tuple[PluginChoice, ...] = ()
+    authenticator: PluginChoice | None = None
+    layers: tuple[PluginChoice, ...] = ()
     peer_urls: tuple[str, ...] = (DEFAULT_PEER_URL,)
     client_urls: tuple[str, ...] = (DEFAULT_CLIENT_URL,)
     """URLs advertised to clients in the member list."""

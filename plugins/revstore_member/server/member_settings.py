@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 from revstore.errors import PluginError
 from revstore.plugin.kinds import Kind
@@ -38,6 +39,11 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         old_backend_options=loaded.old_backend_options,
         wal=plugin_choice(loaded, "wal", plugins),
         consensus=plugin_choice(loaded, "consensus", plugins),
+        policies=optional_choices(loaded, "policy", plugins),
+        authenticator=next(
+            iter(optional_choices(loaded, "authenticator", plugins)), None
+        ),
+        layers=optional_choices(loaded, "layer", plugins),
         peer_urls=config.initial_advertise_peer_urls,
         client_urls=config.advertise_client_urls,
         initial_cluster=config.initial_cluster,
@@ -88,7 +94,28 @@ def plugin_choice(
     loaded: LoadedConfig, kind: Kind, plugins: PluginManager
 ) -> PluginChoice:
     """Return the selected plugin of one kind, with its options and the flags they follow."""
-    name, options = loaded.config.get(kind), dict(loaded.plugin_options.get(kind, {}))
+    name, options = loaded.config.get(kind), loaded.plugin_options.get(kind, {})
+    return _follow_flags(loaded, kind, name, dict(options), plugins)
+
+
+def optional_choices(
+    loaded: LoadedConfig, kind: Kind, plugins: PluginManager
+) -> tuple[PluginChoice, ...]:
+    """Like ``plugin_choice``, for the enabled plugins of an optional kind, in order."""
+    return tuple(
+        _follow_flags(loaded, kind, name, dict(options), plugins)
+        for (its_kind, name), options in loaded.optional_options.items()
+        if its_kind == kind
+    )
+
+
+def _follow_flags(
+    loaded: LoadedConfig,
+    kind: Kind,
+    name: str,
+    options: dict[str, Any],
+    plugins: PluginManager,
+) -> PluginChoice:
     try:
         flag_options = plugins.find(kind, name).followed_flags()
     except PluginError:

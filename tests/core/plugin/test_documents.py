@@ -15,7 +15,7 @@ from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.plugin import KINDS, PluginManager
 from revstore.plugin.commands import find_commands
-from revstore.plugin.kinds import HOOKS, TYPES
+from revstore.plugin.kinds import HOOKS, get_interface
 from revstore_conformance.reference import clauses, methods, with_interfaces
 from tests.support.manual import page, section
 
@@ -118,13 +118,13 @@ def test_every_clause_and_method_is_on_the_page() -> None:
     """The generator covers every clause and method in the interfaces."""
     text = page(INTERFACES)
     for kind in KINDS:
-        module = sys.modules[TYPES[kind].interface.__module__]
+        module = sys.modules[get_interface(kind).__module__]
         numbers = re.findall(r"^([A-Z]-\d\d)  ", module.__doc__ or "", re.MULTILINE)
         assert len(numbers) > 5
         assert list(clauses(module)) == numbers
         assert all(f"**{number}**" in text for number in numbers)
-        expected = TYPES[kind].interface.__abstractmethods__  # type: ignore[attr-defined]
-        assert set(methods(TYPES[kind].interface)) == set(expected)
+        expected = get_interface(kind).__abstractmethods__  # type: ignore[attr-defined]
+        assert set(methods(get_interface(kind))) == set(expected)
 
 
 def test_rejects_page_without_markers() -> None:

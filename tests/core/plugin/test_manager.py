@@ -17,6 +17,7 @@ from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
 from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport
 from revstore.plugin.commands import find_commands
+from revstore.plugin.kinds import ALL_KINDS
 from revstore.plugin.sources import BUILTIN, SERVER_COMMANDS
 from tests.support.repository import REPOSITORY
 
@@ -331,9 +332,9 @@ def test_listing_is_sorted_by_kind_and_name() -> None:
     manager = PluginManager({})
     manager.register(descriptor())
     reports = manager.all()
-    ranks = [[*KINDS].index(report.kind) for report in reports]  # type: ignore[arg-type]
+    ranks = [ALL_KINDS.index(report.kind) for report in reports]
     assert ranks == sorted(ranks)
-    assert set(ranks) == set(range(len(KINDS)))
+    assert set(ranks) >= set(range(len(KINDS)))
 
 
 def test_trace_logs_each_hook_call(caplog: pytest.LogCaptureFixture) -> None:

@@ -18,12 +18,11 @@ from revstore.cli.new_plugin import EXAMPLES, make_repository
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces.backend import Snapshot
 from revstore.plugin.doctor import check_signatures, diagnose
-from revstore.plugin.kinds import KINDS
 from revstore.plugin.manager import PluginManager
 from tests.support import repository
 from tests.support.repository import REPOSITORY
 
-HOOK_KINDS = {kind: kind for kind in KINDS} | {"external-log": "consensus"}
+HOOK_KINDS = {kind: kind for kind in EXAMPLES} | {"external-log": "consensus"}
 
 
 @pytest.mark.parametrize("kind", EXAMPLES)

@@ -26,6 +26,7 @@ from revstore_member.replica.settings import MemberSettings, PluginChoice
 ATTEMPTS_MAX = 2000
 RETRY_S = 0.005
 DIGEST = "sha256:"
+_PLUGIN_LISTS = {"policies": "policy", "layers": "layer"}
 RELEASE = "release"
 """The key for the first process's release, beside its settings.
 
@@ -151,6 +152,10 @@ def _describe(settings: MemberSettings) -> dict[str, Any]:
         if isinstance(value, PluginChoice):
             described[name] = value.name
             described[f"{name}_options"] = _digest(dict(value.options))
+        elif name in _PLUGIN_LISTS:
+            if value:
+                plugins = [(choice.name, dict(choice.options)) for choice in value]
+                described[_PLUGIN_LISTS[name]] = _digest(plugins)
         elif isinstance(value, int | float):
             described[name] = value
         elif name != "data_dir":
@@ -167,7 +172,9 @@ def _digest(value: object) -> Any:
 def _check_equal(
     files: SharedFiles, ours: dict[str, Any], theirs: dict[str, Any]
 ) -> None:
-    conflicts = []
+    # These are recorded only if they are used, as the previous release never does.
+    lists = _PLUGIN_LISTS.values()
+    conflicts = [name for name in lists if (name in ours) != (name in theirs)]
     for name, value in ours.items():
         other = theirs.get(name, value)  # The previous release may lack a setting.
         if other != value:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from revstore.errors import ConfigError
-from revstore.plugin.kinds import KINDS, Kind
+from revstore.plugin.kinds import KINDS, OPTIONAL_KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
@@ -75,6 +75,7 @@ class ConfigBuilder:
         self.stored_backend = ""
         """The backend of an existing data directory, if that was looked up."""
         self.old_backend_options: dict[str, Any] = {}
+        self.optional_options: dict[tuple[Kind, str], dict[str, Any]] = {}
         self.listener_flags: dict[str, Any] = {}
         self.has_file = False
         self.ignored: list[IgnoredValue] = []
@@ -253,6 +254,14 @@ class ConfigBuilder:
         names = {PluginManager().transport_for(url, chosen) for url in urls}
         return sorted(names - {chosen})
 
+    def optional_plugins(self) -> list[tuple[Kind, str]]:
+        """Return the kind and name of each policy, authenticator and layer, in order."""
+        plugins: list[tuple[Kind, str]] = []
+        for kind in OPTIONAL_KINDS:
+            names = [self[kind]] if isinstance(self[kind], str) else self[kind]
+            plugins += [(kind, name) for name in names if name]
+        return plugins
+
     def resolve_options(self) -> dict[Kind, dict[str, Any]]:
         """Return the selected plugins' options by kind, and record their origins.
 
@@ -260,14 +269,19 @@ class ConfigBuilder:
         """
         options: dict[Kind, dict[str, Any]] = {kind: {} for kind in KINDS}
         others = self.other_transports() if self.options else ()
-        in_use = ", ".join(f"{kind} {self[kind]}" for kind in KINDS)
+        self.optional_options = {plugin: {} for plugin in self.optional_plugins()}
+        tables = {(kind, self[kind]): options[kind] for kind in KINDS}
+        tables |= self.optional_options
+        in_use = ", ".join(f"{kind} {name}" for kind, name in tables)
         for given_kind, plugin, name, value, origin in self.options:
             hide_passwords(value)
             given_kind, plugin = given_kind.lower(), parse_value(Format.PLUGIN, plugin)
-            kinds = [k for k in KINDS if self[k] == plugin and given_kind in ("", k)]
+            kinds = [
+                k for k, used in tables if used == plugin and given_kind in ("", k)
+            ]
             field = name.replace("-", "_")
             for kind in kinds:
-                options[kind][field] = value
+                tables[kind, plugin][field] = value
                 self.origins[f"{kind}.{plugin}.{field}"] = origin
             is_transport = given_kind in ("", "transport")
             if is_other := is_transport and plugin in others:

@@ -35,7 +35,7 @@ class ServerFlagsCommand(click.Command):
                 f"--{name}": settings[name].description if name in settings else None
                 for name in (*settings, *COMMAND_FLAGS)
             }
-        elif setting and setting.syntax is Format.PLUGIN:
+        elif setting and setting.syntax in (Format.PLUGIN, Format.PLUGINS):
             kind = flag.removeprefix("peer-")
             reports = PluginManager().all()
             candidates = {

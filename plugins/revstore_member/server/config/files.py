@@ -9,7 +9,7 @@ from revstore.common.file_kinds import EXPORT_KIND, file_kind, wrong_kind
 from revstore.common.suggest import did_you_mean
 from revstore.common.text_files import parse_toml, read_text
 from revstore.errors import ConfigError
-from revstore.plugin.kinds import KINDS
+from revstore.plugin.kinds import ALL_KINDS
 from revstore_member.server.config.builder import (
     ConfigBuilder,
     PluginOption,
@@ -75,7 +75,7 @@ def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
                     config.add(name, value, origin(table, key), convert_toml)
                 else:
                     reject(table, key, f"and {spellings[name]} are the same setting")
-        elif table.lower() in KINDS:
+        elif table.lower() in ALL_KINDS:
             for plugin, options in content.items():
                 if not isinstance(options, dict):
                     reject(table, plugin, f"must be in a plugin table: [{table}.NAME]")
@@ -84,8 +84,8 @@ def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
                     line = origin(f"{table}.{plugin}", key)
                     config.options.append(PluginOption(table, plugin, key, value, line))
         else:
-            tables = ", ".join(f"[{kind}.NAME]" for kind in KINDS)
-            hint = did_you_mean(table, ["server", *KINDS])
+            tables = ", ".join(f"[{kind}.NAME]" for kind in ALL_KINDS)
+            hint = did_you_mean(table, ["server", *ALL_KINDS])
             reject(table, table, f"is not a known table{hint} ([server], {tables})")
 
 

@@ -61,6 +61,19 @@ class ServerConfig:
     peer_transport: str = PLUGINS(
         "tcp", "Transport plugin for connections between members.", Format.PLUGIN
     )
+    policy: tuple[str, ...] = PLUGINS(
+        (), "Policy plugins, each of which may refuse a write.", Format.PLUGINS
+    )
+    authenticator: str = PLUGINS(
+        "",
+        "Authenticator plugin, which checks the passwords that revstore does not store.",
+        Format.PLUGIN,
+    )
+    layer: tuple[str, ...] = PLUGINS(
+        (),
+        "Layer plugins, which change values on their way to the backend and the log.",
+        Format.PLUGINS,
+    )
     profile: str = PLUGINS(
         "",
         "Defaults for a workload; explicit settings override them.",

@@ -32,6 +32,7 @@ class Format(StrEnum):
     NAME = "name"
     """A word whose letter case does not matter."""
     PLUGIN = "plugin"
+    PLUGINS = "list of plugins"
     PATH = "path"
     """Converted to an absolute path; may be empty."""
     OUTPUT = "output"
@@ -71,6 +72,8 @@ class Format(StrEnum):
             return Format.TEXT
         if self is Format.OUTPUT:
             return Format.PATH
+        if self is Format.PLUGINS:
+            return Format.LIST
         return Format.LIST if self in ALLOW_LIST_FORMATS else self
 
 
@@ -159,6 +162,13 @@ def _plugin(text: str) -> str:
     known = [*BUILTIN, *(source.name for source in installed_sources({}))]
     matches = (other for other in known if other.lower() == name.lower())
     return name if name in known else next(matches, name)
+
+
+def _plugins(text: str) -> tuple[str, ...]:
+    names = tuple(map(_plugin, _list(text)))
+    if len(set(names)) < len(names):
+        raise ValueError(f"{text!r} names a plugin twice")
+    return names
 
 
 def _token(text: str) -> str:
@@ -300,6 +310,7 @@ ALLOW_LIST_FORMATS = (Format.COMMON_NAMES, Format.HOST_NAMES)
 _LIST_FORMATS = (
     *ALLOW_LIST_FORMATS,
     Format.LIST,
+    Format.PLUGINS,
     Format.BIND_URLS,
     Format.URLS,
     Format.CLUSTER,
@@ -312,6 +323,7 @@ _PARSERS: dict[Format, Callable[[str], Any]] = {
     Format.OUTPUT: _output,
     Format.NAME: _name,
     Format.PLUGIN: _plugin,
+    Format.PLUGINS: _plugins,
     Format.TOKEN: _token,
     Format.INTEGER: parse_integer,
     Format.SIZE: parse_size,

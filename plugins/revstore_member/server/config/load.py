@@ -84,6 +84,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     """Options for the backend that ``convert-backend`` replaces."""
     other_transport_options: dict[str, dict[str, Any]] = {}
     """Options for the transports that listen for clients beside the chosen one."""
+    optional_options: dict[tuple[Kind, str], dict[str, Any]] = {}
+    """The policies, the authenticator and the layers in order, each with its options."""
 
     def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
         """Return the selecting flag, kind, name and options of each plugin in use."""
@@ -97,6 +99,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
         for name, options in self.other_transport_options.items():
             if name != peer:
                 plugins.append(("listen-client-urls", "transport", name, options))
+        for (kind, name), options in self.optional_options.items():
+            plugins.append((kind, kind, name, options))
         return plugins
 
 
@@ -155,6 +159,7 @@ def load_config(
         config.listener_flags,
         config.old_backend_options,
         config.other_transport_options,
+        config.optional_options,
     )
 
 
@@ -279,6 +284,7 @@ def _add_stored_plugins(config: ConfigBuilder) -> None:
 
 def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> None:
     names = [config[flag] for flag in (*KINDS, "peer-transport")]
+    names += [name for _, name in config.optional_plugins()]
     if config["convert-backend"] and config.stored_backend:
         names.append(config.stored_backend)
     if any(variable.startswith(OPTION_PREFIX) for variable in environ):
