@@ -314,7 +314,7 @@ class LmdbSnapshot(Snapshot):
     def lend_trees(
         self, keyspaces: Sequence[str], use: Callable[[memoryview, list[object]], T]
     ) -> T | None:
-        """Return ``use(file, trees)``, or None; see ``trees.pxd``.
+        """See ``Snapshot.lend_trees``.
 
         ``use`` may release the GIL: ``lock`` keeps the transaction and the map alive
         (invariant 2). It must be a kernel, so that ``guard`` recognizes a fault in it.

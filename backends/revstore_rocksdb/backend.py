@@ -25,6 +25,7 @@ from traceback import clear_frames
 from typing import Any
 
 import rocksdict
+from msgspec.structs import replace
 
 from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.backend import (
@@ -414,9 +415,8 @@ class RocksdbBackend(Backend):
                 unlogged_bytes = self._journal.unlogged_bytes
                 stats = sizes.measure(self._db, self.directory, unlogged_bytes)
                 if self._is_inherited:
-                    stats.engine["counted-before-upgrade"] = read_property(
-                        self._db, "estimate-live-data-size"
-                    )
+                    estimate = read_property(self._db, "estimate-live-data-size")
+                    stats = replace(stats, previously_counted_bytes=estimate)
             except Exception as exc:
                 raise storage_error(self.directory, "cannot be read", exc) from exc
         stats.engine["stalls"] = self._stalls

@@ -39,6 +39,11 @@ CAUSES = {
     "B-33": "a marker stored among the data without escaping, or bytes treated as text",
     "B-34": "the engine takes a lost file for a new store, and a short log for a crash; "
     "record the last durable batch in a second file",
+    "B-35": "trees of another keyspace or commit, or of the rows below a wrapper",
+    "B-36": "values in the engine's order, or without those of missing or repeated keys",
+    "B-37": "a limit applied before the order is reversed, or a server's own page size",
+    "B-38": "a count that resumes at its last key, or keys read from the latest data",
+    "B-39": "an earlier version's measure that is reported for every store",
     "W-01": "hard state and entries written in two steps, or a deferred vote write",
     "W-02": "callbacks run from several threads, or once for each retry",
     "W-03": "the callback runs after the write, not after the fsync",

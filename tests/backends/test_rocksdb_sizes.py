@@ -64,7 +64,7 @@ def test_stores_of_releases_are_recognized_once(archive, tmp_path):
     for expected in (is_inherited, False):
         path = directory / "member" / "rocksdb"
         with closing(open_backend("rocksdb", path)) as backend:
-            assert ("counted-before-upgrade" in backend.stats().engine) == expected
+            assert (backend.stats().previously_counted_bytes is not None) == expected
         revstore.open(directory).close()
 
 

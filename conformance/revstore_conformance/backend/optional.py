@@ -76,8 +76,8 @@ def check_lent_rows_agree_with_scan(backend: Backend) -> None:
             for start, limit in product(bounds, (1, 2, 50, 1000)):
                 starts = [start, *random.sample(bounds, random.randrange(3))]
                 hi = random.choice((None, *bounds))
-                runs = snapshot.lend_rows("beta", starts, hi, limit, _copy_runs)
-                expected = [listed[_run(keys, key, hi, limit)] for key in starts]
+                runs = snapshot.lend_rows("beta", starts, hi, limit, copy_runs)
+                expected = [listed[run_of(keys, key, hi, limit)] for key in starts]
                 assert runs is None or runs == expected, (starts, hi, limit)
 
 
@@ -168,7 +168,8 @@ def _check_range(
     assert snapshot.count("beta", lo, hi) == len(rows)
 
 
-def _copy_runs(data: memoryview, runs: list[bytes]) -> list[list[Pair]]:
+def copy_runs(data: memoryview, runs: list[bytes]) -> list[list[Pair]]:
+    """Return the rows of each lent run."""
     return [
         [
             (bytes(data[key : key + key_size]), bytes(data[value : value + value_size]))
@@ -178,7 +179,8 @@ def _copy_runs(data: memoryview, runs: list[bytes]) -> list[list[Pair]]:
     ]
 
 
-def _run(keys: list[bytes], start: bytes, hi: bytes | None, limit: int) -> slice:
+def run_of(keys: list[bytes], start: bytes, hi: bytes | None, limit: int) -> slice:
+    """Return the part of these keys that a lent run must have."""
     first = bisect_left(keys, start)
     last = len(keys) if hi is None else bisect_left(keys, hi, first)
     has_row_before = first > 0 and keys[first : first + 1] != [start]

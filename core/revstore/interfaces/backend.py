@@ -65,6 +65,15 @@ B-33  Keys and values are opaque: no content is reserved, converted or normalize
 B-34  If a file is deleted, cut short or zeroed, the store never passes for a smaller or
       older one. On every attempt, opening or reading fails, or finds all the rows that
       were durable. This holds after a kill as well as after ``close``.
+B-35  ``lend_trees`` either returns None, or lends trees in which every search declines,
+      or finds exactly what ``get_many`` and ``lend_rows`` must return.
+B-36  An engine's multi-get (``EngineView.get_many``) agrees with its ``get``, for any
+      number and mix of keys.
+B-37  A row limit (``EngineView.iterate_limited``) removes only the rows that follow the
+      first ``limit``, in either direction.
+B-38  An engine's keys and counts (``EngineView.iterate_keys`` and ``count_some``) agree
+      with its rows at any limit. The steps of a count neither skip nor repeat a key.
+B-39  ``previously_counted_bytes`` is None for a store that this version has written.
 """
 
 from __future__ import annotations
@@ -143,6 +152,11 @@ class BackendStats(msgspec.Struct, frozen=True):
     size_in_use_bytes: int
     """The part of ``size_bytes`` that holds live data."""
     engine: dict[str, int | float | str] = {}
+    """Figures for operators. revstore's decisions never depend on them."""
+    previously_counted_bytes: int | None = None
+    """The used bytes by the measure of the plugin's earlier version that wrote the store,
+    if that counted less. A store that only the new measure puts over its quota then keeps
+    accepting writes. Report it until ``prepare_writes`` (B-39)."""
 
 
 class KeyspaceBatch:
@@ -295,6 +309,21 @@ class Snapshot(Closing):
         in ``starts`` or in a run. ``data`` need only stay valid until ``use`` returns.
         Return None if the row that should lie before a key does not, as after damage to
         an index: the store would take it for the first of the range.
+        Raises: same as ``get``.
+        """
+        return None
+
+    def lend_trees(
+        self, keyspaces: Sequence[str], use: Callable[[memoryview, list[object]], T]
+    ) -> T | None:
+        """Let kernels search without the GIL: return ``use(data, trees)`` (B-35).
+
+        Override this if C functions can find the engine's rows in one buffer. It may
+        return None at any time without calling ``use``; the store then scans.
+
+        There is one capsule for each keyspace; docs/reference/plugin-api.md has its
+        layout. ``data`` and the capsules need only stay valid until ``use`` returns.
+        A wrapper that changes keys or values must forward neither this nor ``lend_rows``.
         Raises: same as ``get``.
         """
         return None

@@ -88,8 +88,9 @@ def size_that_outgrew(engine: Backend, quota_bytes: int) -> int:
     """
     stats = engine.stats()
     size = stats.size_in_use_bytes
-    counted = float(stats.engine.get("counted-before-upgrade", size))
-    counted = max(counted, COUNTED_SHARE_MIN * size)
+    if stats.previously_counted_bytes is None:
+        return 0
+    counted = max(stats.previously_counted_bytes, COUNTED_SHARE_MIN * size)
     return size if quota_bytes > 0 and counted <= quota_bytes < size else 0
 
 

@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial, reduce
 from itertools import chain, compress, filterfalse, repeat
 from operator import iadd, is_, lt
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from google_crc32c import extend
 
@@ -108,6 +108,12 @@ def handle_error(exc: Exception, report: Report) -> None:
         raise StorageError(f"the backend failed: {exc!r}") from exc
 
 
+def _overrides(engine: Snapshot, method: str) -> bool:
+    # Ask the class, so that a wrapper's ``__getattr__`` cannot lend the rows below it.
+    default = getattr(Snapshot, method)
+    return getattr(type(engine), method, default) is not default
+
+
 def _parked_view(engine: Snapshot, ledger: Ledger, report: Report) -> ParkedView:
     if isinstance(engine, ParkedView):
         return engine
@@ -141,9 +147,8 @@ class CheckedView(Snapshot):
         self.report = report
         self._audited = audited
         self._get = engine.get
-        lend_rows = getattr(type(engine), "lend_rows", Snapshot.lend_rows)
-        self.may_lend = lend_rows is not Snapshot.lend_rows
-        self.has_trees = ledger.sealed and hasattr(type(engine), "lend_trees")
+        self.may_lend = _overrides(engine, "lend_rows")
+        self.has_trees = ledger.sealed and _overrides(engine, "lend_trees")
         """True if ``read_trees`` may succeed."""
         self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
@@ -334,14 +339,14 @@ class CheckedView(Snapshot):
 
         ``read`` gets the keyspaces' seeds, the file and the trees of ``trees.pxd``.
         """
-        engine: Any = self.engine
         if not self.has_trees:
             return None
         try:
             seeds = [self._seed(keyspace) for keyspace in keyspaces]
             if not all(seeds):
                 return None
-            return kernel.accept(engine.lend_trees(keyspaces, partial(read, seeds)))
+            use = partial(read, seeds)
+            return kernel.accept(self.engine.lend_trees(keyspaces, use))
         except Exception as exc:
             handle_error(exc, self.report)
             raise
