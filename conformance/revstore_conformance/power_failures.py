@@ -1,7 +1,8 @@
 """Simulated power failures that need no support from the plugin.
 
 A child process runs under strace, and its system calls are replayed on a simulated disk
-that drops some of the unsynced data. Raises NotRun where strace is unavailable.
+that drops some of the unsynced data. Raises NotRun where strace is unavailable, or the
+trace does not show all that the plugin has done; see ``replay``.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import TypeVar
 from revstore_conformance.checks import EVIDENCE_TITLE, STEPS_TITLE, keeping_comparison
 from revstore_conformance.failures import NotRun
 from revstore_conformance.harness import ChildTask, PluginUnderTest
+from revstore_conformance.replay import Replay
 from revstore_conformance.simulated_disk import (
     CRASH_OUTCOMES,
     EVERYTHING,
@@ -25,10 +27,9 @@ from revstore_conformance.simulated_disk import (
     write_contents,
 )
 from revstore_conformance.system_calls import (
+    CUT_SHORT,
     END_OF_PROCESS,
-    SYNCS,
     Call,
-    Replay,
     is_ambiguous,
     parse_trace,
     record,
@@ -70,6 +71,9 @@ class PowerFailures:
         self._task = task
         self._verify = verify
         self._record()
+        *_, replay = self._replay()
+        if CUT_SHORT not in self._calls:
+            replay.compare_with_real_files()
 
     def cut_at_random(self) -> None:
         cuts = sync_boundaries(self._calls)
@@ -78,9 +82,9 @@ class PowerFailures:
     def cut_after_acks(self) -> None:
         """Lose all unsynced data right after each acknowledgement."""
         events = [
-            (number, "sync" if call.name in SYNCS else call.event())
+            (number, "sync" if call.is_sync() else call.event())
             for number, call in enumerate(self._calls)
-            if call.name in SYNCS or call.is_output()
+            if call.is_sync() or call.is_output()
         ]
         # Of several acknowledgements with no sync between, the last promises the most.
         pairs = pairwise([*events, (0, "")])
@@ -97,27 +101,32 @@ class PowerFailures:
         cuts = {a + int((b - a) * p) for a, b in spans[:LONG_STEPS] for p in points}
         for a, b in spans[:LONG_STEPS]:
             # A step that is split into several commits shows it at its first sync.
-            cuts.update([n for n in range(a, b) if self._calls[n].name in SYNCS][:1])
+            cuts.update([n for n in range(a, b) if self._calls[n].is_sync()][:1])
         for number, replay in enumerate(self._replay()):
             if number in cuts:
                 self._check(replay, replay.files.after_cut(EVERYTHING), EVERYTHING.text)
 
     def cut_after_failed_syncs(self) -> None:
         """Inject a sync error first. As on Linux, data is lost but a retry succeeds."""
+        self._require_own_syncs()
         groups = list(syncs_by_event(self._calls).values())
-        assert groups, "the plugin never synced anything"
         # Each method that syncs has its own error path. A quick run tries only one.
         syncs = [group[0] for group in groups[1:]] + self._sample(
             groups[0], FAILED_SYNCS_MAX
         )
         for name, number in syncs[-1:] if self._harness.subject.quick else syncs:
             self._record(fault=f"{name}:error=EIO:when={number}")
-            failed = [n for n, call in enumerate(self._calls) if call.result < 0]
+            failed = [
+                number
+                for number, call in enumerate(self._calls)
+                if call.is_sync() and call.result < 0
+            ]
             cuts = [n for n in sync_boundaries(self._calls) if failed and n > failed[0]]
             self._cut({*cuts[:CUTS_AFTER_FAILED_SYNC], len(self._calls) - 1}, keep=0.0)
 
     def cut_after_restart(self, restart: ChildTask) -> None:
         """Kill the child at each sync, and run ``restart`` on its unsynced files."""
+        self._require_own_syncs()
         for name, number in syncs_after_output(self._calls):
             self._record(f"{name}:signal=KILL:when={number}", restart)
             self._cut({len(self._calls) - 1}, keep=0.0)
@@ -150,6 +159,15 @@ class PowerFailures:
                         self._check(
                             replay, disk, f"everything but the end of {loss.path}"
                         )
+
+    def _require_own_syncs(self) -> None:
+        """Stop unless there is a sync that strace can interrupt."""
+        if not syncs_after_output(self._calls):
+            self._cut({len(self._calls) - 1}, keep=0.0)  # Fails if nothing is durable.
+            raise NotRun(
+                "the plugin syncs without calling fsync or fdatasync itself, as with "
+                "O_DSYNC, so the suite cannot interrupt a sync"
+            )
 
     def _record(self, fault: str = "", restart: ChildTask | None = None) -> None:
         """Record the task, again if a kill has hit another thread during a change."""
@@ -191,6 +209,8 @@ class PowerFailures:
 
     def _check(self, replay: Replay, disk: SimulatedFiles, kept: str) -> None:
         if (error := self._find_error(replay, disk)) is not None:
+            if replay.blind_spot:
+                raise replay.cannot_see() from error
             error.add_note(f"the power failed after the steps below, preserving {kept}")
             error.add_note("\n".join([EVIDENCE_TITLE, *self._evidence(replay, disk)]))
             error.add_note("\n".join([STEPS_TITLE, *replay.history, "power failure"]))

@@ -342,6 +342,38 @@ class SimulatedFiles:
                 if isinstance(node, _Inode) and node.dirty and node.live != node.durable
             )
 
+    def inode(self, file: Path | int) -> object | None:
+        """Return the identity of a path or a handle, or None if there is no such file."""
+        with self._mutex:
+            return (
+                self._lookup(file).inode if isinstance(file, int) else self._find(file)
+            )
+
+    def open_unnamed(self, directory: Path) -> int:
+        """Create a file that is lost unless ``link`` gives it a name, as O_TMPFILE does."""
+        with self._mutex:
+            self._next_handle += 1
+            self._handles[self._next_handle] = _Handle(directory, _Inode())
+            return self._next_handle
+
+    def exchange(self, first: Path, second: Path) -> None:
+        """Swap two entries; atomically if they are in the same directory."""
+        self._begin("rename", second)
+        with self._mutex:
+            one, other = (self._find(p) or self._file(p) for p in (first, second))
+            if first.parent == second.parent:
+                self._dir(first.parent).change({first.name: other, second.name: one})
+            else:
+                self._dir(first.parent).change({first.name: other})
+                self._dir(second.parent).change({second.name: one})
+
+    def sync_all(self) -> None:
+        """Make every file and directory durable, as ``syncfs`` does."""
+        self._begin("sync_all", Path("/"))
+        with self._mutex:
+            for _, node in [("", self._root), *_walk(self._root)]:
+                node.sync()
+
     def dump(self, directory: Path, target: Path) -> None:
         """Copy a directory tree to the real disk."""
         write_contents(self.contents(directory), target)
@@ -445,10 +477,14 @@ class SimulatedFiles:
                 self._dir(target.parent).change({target.name: node})
                 self._dir(source.parent).change({source.name: None})
 
-    def link(self, source: Path, target: Path) -> None:
+    def link(self, source: Path | int, target: Path) -> None:
         self._begin("link", target)
         with self._mutex:
-            self._dir(target.parent).change({target.name: self._file(source)})
+            if isinstance(source, int):
+                inode = self._lookup(source).inode
+            else:
+                inode = self._file(source)
+            self._dir(target.parent).change({target.name: inode})
 
     def remove(self, path: Path) -> None:
         self._begin("remove", path)

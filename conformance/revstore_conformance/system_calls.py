@@ -1,13 +1,10 @@
-"""Records a process's system calls with strace and replays them on a simulated disk.
+"""Records a process's system calls with strace, and parses the trace.
 
-All of a process's disk I/O is visible in its system calls, whatever library it uses.
-This lets us reconstruct its files at any point, including after a power failure,
-since ``SimulatedFiles`` knows what was synced.
+A process's disk I/O shows in its system calls, whatever library it uses.
+``replay`` reconstructs its files from them, including after a power failure.
 
-Approximations: a call that was interrupted by another thread is replayed when it
-returns, so a sync may include a write that happened while it ran. Writes to
-memory-mapped files are not visible. Among the backends, this affects only LMDB's lock
-file, which holds no data.
+Approximation: a call that was interrupted by another thread counts when it returns, so
+a sync may include a write that happened while it ran.
 """
 
 from __future__ import annotations
@@ -16,7 +13,7 @@ import os
 import re
 import subprocess
 import sys
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
@@ -27,28 +24,50 @@ import msgspec
 
 from revstore_conformance.deadline import note_progress
 from revstore_conformance.failures import NotRun, child_error
-from revstore_conformance.simulated_disk import SimulatedFiles
 
 STRACE = which("strace")
-TRACED = (
-    "openat,close,lseek,write,pwrite64,writev,pwritev,fsync,fdatasync,ftruncate,"
-    "fallocate,mkdir,rename,unlink,unlinkat,renameat,renameat2,mkdirat,link,symlink,"
-    "open,creat,truncate,dup,dup2,dup3,copy_file_range,sendfile,pwritev2,rmdir"
-)
-STRING_MAX = 1 << 24
+OPENS = ("open", "openat", "openat2", "creat")
+WRITES = ("write", "writev", "pwrite64", "pwritev", "pwritev2")
+COPIES = ("copy_file_range", "sendfile", "splice")
 SYNCS = ("fsync", "fdatasync")
-HISTORY_MAX = 12
+"""The syncs that can be made to fail."""
+PATH_CHANGES = (
+    *("mkdir", "mkdirat", "rmdir", "unlink", "unlinkat", "truncate"),
+    *("rename", "renameat", "renameat2", "link", "linkat"),
+    *("symlink", "symlinkat", "mknod", "mknodat"),
+)
+FORKS = ("clone", "clone3", "fork", "vfork")
+BLIND_SPOTS = {
+    "io_uring_enter": "uses io_uring",
+    "io_uring_setup": "uses io_uring",
+    "io_submit": "uses Linux's asynchronous I/O",
+    "connect": "connects to another process",
+    "sendmsg": "sends descriptors to another process",
+}
+"""Calls after which the kernel or another process may do I/O that no trace shows."""
+_READS = ("read", "readv")
+_EXECS = ("execve", "execveat")
+_CHANGES = (*WRITES, *COPIES, *PATH_CHANGES, "ftruncate", "fallocate")
+TRACED = (
+    *(*OPENS, *_CHANGES, *SYNCS, *FORKS, *_EXECS, *_READS, *BLIND_SPOTS),
+    *("sync", "syncfs", "sync_file_range", "mmap", "msync", "lseek", "ioctl", "fcntl"),
+    *("close", "close_range", "dup", "dup2", "dup3", "chdir", "fchdir"),
+)
+_RELEVANT = {
+    "mmap": r"MAP_SHARED(?!.*MAP_ANON)",
+    "msync": r"MS_SYNC",
+    "fcntl": r"F_DUPFD|F_SETF[DL]",
+    "ioctl": r"FION?CLEX|CLONE",
+    "sendmsg": r"SCM_RIGHTS",
+    "io_uring_setup": r"SQPOLL",  # Any other ring needs ``io_uring_enter``.
+}
+"""Calls that matter only with certain arguments."""
+STRING_MAX = 1 << 24
 CHILD_TIMEOUT_S = 240
 POLL_S = 0.2
-_WRITES = ("write", "writev", "pwrite64", "pwritev")
-_AT_CALLS = ("openat", "unlinkat", "mkdirat", "renameat", "renameat2")
 _UNFINISHED = " <unfinished ...>"
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
-_CALL = re.compile(r"(\w+)\((.*)\) += (-?\d+)")
-_NO_RESULT = re.compile(r"\w+\(.*\) += \?")
-_CHANGES_NOTHING = re.compile(
-    r"(close|lseek|fsync|fdatasync|dup\d?)\(|open(at)?\((?!.*O_(CREAT|TRUNC))|.*ERESTART"
-)
+_CALL = re.compile(r"(\w+)\((.*)\) += (0x[0-9a-f]+|-?\d+|\?(?! ERESTART))")
 _STRING = re.compile(r'"([^"]*)"(\.\.\.)?')
 
 
@@ -58,9 +77,16 @@ class Call(msgspec.Struct, frozen=True):
     name: str
     args: str
     result: int
+    thread: int = 0
+    is_helper: bool = False
+    """True in another program, which the traced one has started."""
 
     def is_output(self) -> bool:
-        return self.name == "write" and self.args.startswith("1,")
+        is_stdout = self.name == "write" and self.args.startswith("1,")
+        return is_stdout and not self.is_helper
+
+    def is_sync(self) -> bool:
+        return self.name in (*SYNCS, "sync", "syncfs")
 
     def event(self) -> str:
         """Return the first word of an output call, or "" for any other call."""
@@ -71,18 +97,17 @@ class Call(msgspec.Struct, frozen=True):
         """Return the string arguments, in order."""
         strings = []
         for text, is_truncated in _STRING.findall(self.args):
-            assert not is_truncated, "strace truncated a string"
+            if is_truncated:
+                raise NotRun(
+                    f"the suite cannot record a write of over {STRING_MAX} bytes"
+                )
             strings.append(bytes.fromhex(text.replace("\\x", "")))
         return strings
 
-    def paths(self) -> list[Path]:
-        return [Path(text.decode(errors="replace")) for text in self.strings()]
-
-    def numbers(self) -> list[int]:
-        """Return the numeric arguments, ignoring strings and structs."""
-        scalar_args = re.sub(r"\[.*\]", "", _STRING.sub("", self.args))
-        parts = (part.strip() for part in scalar_args.split(","))
-        return [int(part) for part in parts if re.fullmatch(r"-?\d+", part)]
+    def arguments(self) -> list[str]:
+        """Return the arguments as text. Strings and arrays of buffers are left empty."""
+        scalars = re.sub(r"\[\{.*\}\]", "", _STRING.sub("", self.args))
+        return [part.strip() for part in scalars.split(",")]
 
 
 END_OF_PROCESS = Call("exit", "", 0)
@@ -115,7 +140,10 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
         NotRun: calls cannot be recorded on this system.
         ClauseError: the process failed.
     """
-    options = ["-xx", "-s", str(STRING_MAX), f"--trace={TRACED}"]
+    # With "?", strace accepts a call that this processor does not have.
+    names = ",".join(f"?{name}" for name in TRACED)
+    options = ["-xx", "-s", str(STRING_MAX), f"--trace={names}"]
+    options.append(f"--raw={','.join(_READS)}")  # Their data is of no use.
     options += [f"--inject={fault}"] if fault else []
     run_under_strace(options, arguments, trace, may_die="signal=KILL" in fault)
 
@@ -166,36 +194,70 @@ def wait_for_child(
 
 
 def parse_trace(trace: Path) -> Iterator[Call]:
-    """Yield the calls in a trace, in the order in which they returned.
+    """Yield the calls in a trace that matter to a replay, in the order of their effect."""
+    first_thread = 0
+    helpers = set[int]()
+    read_only = set[int]()
+    for thread, text in _whole_lines(trace):
+        first_thread = first_thread or thread
+        if not (match := _CALL.match(text)):
+            continue
+        name, args = match[1], match[2]
+        if match[3] == "?":
+            if name in _CHANGES or (name in OPENS and re.search("CREAT|TRUNC", args)):
+                yield CUT_SHORT
+            continue
+        result = int(match[3], 0)
+        if result < 0 and name not in SYNCS and "EINPROGRESS" not in text:
+            continue
+        if name in _RELEVANT and not re.search(_RELEVANT[name], args):
+            continue
+        if name in _EXECS and thread != first_thread:
+            helpers.add(thread)
+        elif name in FORKS and thread in helpers:
+            helpers.add(result)
+        elif name in OPENS:
+            (read_only.add if "O_RDONLY" in args else read_only.discard)(result)
+        elif name in _READS:
+            args = str(descriptor := int(args.partition(",")[0], 0))
+            if descriptor in read_only:  # No write depends on its position.
+                continue
+        yield Call(name, args, result, thread, thread in helpers)
 
-    ``close`` counts when it begins: another thread may get the same descriptor before
-    it returns, and the replay would then close that thread's file.
+
+def _whole_lines(trace: Path) -> list[tuple[int, str]]:
+    """Return each call's thread and text, joining those that another thread has split.
+
+    A call counts when it returns, but ``close`` and forks count when they begin. Before
+    they return, another thread may get the same descriptor, or the new process may run.
     """
-    unfinished: dict[str, str] = {}
+    calls: list[tuple[int, str]] = []
+    unfinished: dict[int, tuple[str, int | None]] = {}
     with trace.open() as lines:
         for line in lines:
-            process, text = line.rstrip().split(maxsplit=1)
+            number, text = line.rstrip().split(maxsplit=1)
+            thread, place = int(number), None
             if text.endswith(_UNFINISHED):
-                text = text.removesuffix(_UNFINISHED)
-                if text.startswith("close("):
-                    yield Call("close", text.removeprefix("close("), 0)
-                    text = ""  # The resumed line then matches no call.
-                unfinished[process] = text
+                if text.partition("(")[0] in ("close", *FORKS):
+                    place = len(calls)
+                    calls.append((thread, ""))
+                unfinished[thread] = text.removesuffix(_UNFINISHED), place
                 continue
             if resumed := _RESUMED.match(text):
-                text = unfinished.pop(process) + resumed[1]
-            if call := _CALL.match(text):
-                if int(call[3]) >= 0 or call[1] in SYNCS:
-                    yield Call(call[1], call[2], int(call[3]))
-            elif _NO_RESULT.match(text) and not _CHANGES_NOTHING.match(text):
-                yield CUT_SHORT
+                start, place = unfinished.pop(thread, ("", None))
+                text = start + resumed[1]
+            if place is None:
+                calls.append((thread, text))
+            else:
+                calls[place] = thread, text
+    return calls
 
 
 def is_ambiguous(calls: Sequence[Call]) -> bool:
     """Return True if a process started on files that the trace cannot reconstruct."""
     is_cut = has_ended = False
     for call in calls:
-        if has_ended and call.name == "openat":
+        if has_ended and call.name in OPENS:
             return True
         is_cut |= call == CUT_SHORT
         has_ended |= is_cut and (call == END_OF_PROCESS or call.event() == "killed")
@@ -209,7 +271,7 @@ def sync_boundaries(calls: Sequence[Call]) -> list[int]:
     """
     positions = {len(calls) - 1}
     for number, call in enumerate(calls):
-        if call.name in SYNCS:
+        if call.is_sync():
             positions.add(max(number - 1, 0))
         elif call.is_output():
             positions.add(number)
@@ -226,142 +288,9 @@ def syncs_by_event(calls: Sequence[Call]) -> dict[str, list[tuple[str, int]]]:
     syncs, counts, event = dict[str, list[tuple[str, int]]](), Counter[str](), ""
     for call in calls:
         event = call.event() or event
-        if call.name in SYNCS:
+        # strace counts a helper's calls separately, so it cannot pick one of them.
+        if call.name in SYNCS and not call.is_helper:
             counts[call.name] += 1
             if event:
                 syncs.setdefault(event, []).append((call.name, counts[call.name]))
     return syncs
-
-
-class _OpenFile(msgspec.Struct):
-    path: Path
-    handle: int = -1
-    """-1 for a directory."""
-    position: int = 0
-    write_through: bool = False
-
-
-class Replay:
-    """Applies the calls that touch files under ``root`` to a simulated disk."""
-
-    def __init__(self, root: Path) -> None:
-        self.files = SimulatedFiles()
-        self.output = bytearray()
-        self.history: deque[str] = deque(maxlen=HISTORY_MAX)
-        """The most recent calls that changed the disk, for failure reports."""
-        self._root = root
-        self._open: dict[int, _OpenFile] = {}
-        self._links: set[Path] = set()
-        """Symbolic links to files under /proc, which are not on the disk."""
-        for directory in reversed([root, *root.parents]):
-            self.files.make_dir(directory)
-            self.files.fsync_dir(directory.parent)
-
-    def apply(self, call: Call) -> None:
-        """Replay one call. Raises AssertionError if it is not supported."""
-        first = call.args.partition(",")[0]
-        if call == END_OF_PROCESS:
-            self._open.clear()
-        elif call.is_output():
-            self.output += call.strings()[0][: call.result]
-            if call.event() == "killed":  # A forked process has ended.
-                self._open.clear()
-        elif (
-            first.isdigit() and int(first) in self._open and call.name not in _AT_CALLS
-        ):
-            self._apply_to_file(call, int(first))
-        elif call.name not in _WRITES:
-            paths = self._resolve(call)
-            if call.name == "openat":
-                self._open.pop(call.result, None)
-            if call.name == "symlink" and paths[0].is_relative_to("/proc"):
-                self._links.add(paths[1])
-            elif self._links.intersection(paths):
-                if call.name.startswith("unlink"):
-                    self._links.difference_update(paths)
-            elif any(path.is_relative_to(self._root) for path in paths):
-                self._apply_to_paths(call, paths)
-
-    def _resolve(self, call: Call) -> list[Path]:
-        """Return a call's paths, which may be relative to an open directory."""
-        paths = call.paths()
-        if call.name in _AT_CALLS:
-            for n, descriptor in enumerate(re.findall(r'(\w+), "', call.args)):
-                if descriptor.isdigit() and int(descriptor) in self._open:
-                    paths[n] = self._open[int(descriptor)].path / paths[n]
-        return paths
-
-    def _apply_to_paths(self, call: Call, paths: list[Path]) -> None:
-        if call.name != "openat" or "O_CREAT" in call.args or "O_TRUNC" in call.args:
-            names = ", ".join(os.path.relpath(path, self._root) for path in paths)
-            self._log(f"{call.name}({names})")
-        match call.name:
-            case "openat":
-                if "O_TMPFILE" not in call.args:  # Unnamed files never survive a crash.
-                    self._open[call.result] = self._open_file(paths[0], call.args)
-            case "mkdir" | "mkdirat":
-                self.files.make_dir(*paths)
-            case "rename" | "renameat" | "renameat2" if "EXCHANGE" not in call.args:
-                self.files.rename(*paths)
-            case "link":
-                self.files.link(*paths)
-            case "unlink" | "unlinkat" | "rmdir":
-                self.files.remove(*paths)
-            case _:
-                raise AssertionError(f"{call.name} under {self._root} is not supported")
-
-    def _open_file(self, path: Path, flags: str) -> _OpenFile:
-        if self.files.is_dir(path):
-            return _OpenFile(path)
-        exists = path.name in self.files.listdir(path.parent)
-        handle = self.files.open(path, create=not exists)
-        if "O_TRUNC" in flags and exists:
-            self.files.truncate(handle, 0)
-        position = self.files.size(handle) if "O_APPEND" in flags else 0
-        return _OpenFile(
-            path, handle, position, "O_DSYNC" in flags or "O_SYNC" in flags
-        )
-
-    def _apply_to_file(self, call: Call, descriptor: int) -> None:
-        file = self._open[descriptor]
-        if call.name not in ("close", "lseek"):
-            size = f", {call.result} bytes" if call.name in _WRITES else ""
-            status = " failed" if call.result < 0 else ""
-            self._log(f"{call.name}({file.path.relative_to(self._root)}{size}){status}")
-        match call.name:
-            case "close":
-                if self._open.pop(descriptor).handle >= 0:
-                    self.files.close(file.handle)
-            case "lseek":
-                file.position = call.result
-            case "write" | "writev":
-                self._write(file, call, file.position)
-                file.position += call.result
-            case "pwrite64" | "pwritev":
-                self._write(file, call, call.numbers()[-1])
-            case "fsync" | "fdatasync":
-                self._sync(file, failed=call.result < 0)
-            case "ftruncate":
-                self.files.truncate(file.handle, call.numbers()[1])
-            case "fallocate":
-                if "KEEP_SIZE" not in call.args:
-                    self.files.fallocate(file.handle, sum(call.numbers()[-2:]))
-            case _:
-                raise AssertionError(f"{call.name} on an open file is not supported")
-
-    def _write(self, file: _OpenFile, call: Call, offset: int) -> None:
-        write = self.files.pwrite_through if file.write_through else self.files.pwrite
-        write(file.handle, b"".join(call.strings())[: call.result], offset)
-
-    def _sync(self, file: _OpenFile, failed: bool) -> None:
-        if file.handle >= 0:
-            if failed:
-                self.files.fail("fdatasync")  # Drops the data being synced.
-            with suppress(OSError):
-                self.files.fdatasync(file.handle)
-        elif not failed:
-            self.files.fsync_dir(file.path)
-
-    def _log(self, text: str) -> None:
-        if not self.history or self.history[-1] != text:
-            self.history.append(text)

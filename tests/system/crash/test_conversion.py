@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 import revstore
+from revstore_conformance.replay import Replay
 from revstore_conformance.simulated_disk import EVERYTHING
 from revstore_conformance.system_calls import (
-    Replay,
     parse_trace,
     record,
     unavailable_reason,

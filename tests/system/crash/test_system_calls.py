@@ -25,13 +25,13 @@ import msgspec
 import pytest
 
 import revstore
+from revstore_conformance.replay import Replay
 from revstore_conformance.simulated_disk import (
     EVERYTHING,
     METADATA_ONLY,
     write_contents,
 )
 from revstore_conformance.system_calls import (
-    Replay,
     parse_trace,
     record,
     unavailable_reason,

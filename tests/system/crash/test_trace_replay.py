@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from revstore_conformance.replay import Replay
 from revstore_conformance.simulated_disk import EVERYTHING
-from revstore_conformance.system_calls import Replay, is_ambiguous, parse_trace
+from revstore_conformance.system_calls import is_ambiguous, parse_trace
 
 
 def quote(text: object) -> str:
