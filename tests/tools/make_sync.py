@@ -24,6 +24,7 @@ REPLACEMENTS = {
     r"^ +@opening\n": "",
     r"\basync (def|for|with)\b": r"\1",
     r"\bawait ": "",
+    r"\bCoroutine\[Any, Any, (\w+)\]": r"\1",
     r"(\b|(?<=Stop))Async(?=[A-Z])": "",
     r"\b__a(?=enter|exit|iter|next)": "__",
     r"\banext\b": "next",
