@@ -11,6 +11,8 @@ RevstoreError
 │   ├── LeaseNotFoundError     the lease has expired or was revoked
 │   ├── LimitError             the request exceeds a configured limit
 │   └── OutcomeUnknown         a write was sent but not acknowledged
+├── ConflictError              a transaction met conflicts until its timeout
+├── GuardFailedError           a transaction's guard was false
 ├── JobLostError               a worker lost its claim on a queued job
 ├── Unavailable                try again later (no leader, stopped, overloaded)
 │   └── ClosedError            the program has closed the store
@@ -128,6 +130,14 @@ class Unavailable(RevstoreError):  # noqa: N818 - gRPC's term
 
 class ClosedError(Unavailable):
     """The program has closed this store or client."""
+
+
+class ConflictError(RevstoreError):
+    """Others kept changing what a transaction had read, so it has written nothing."""
+
+
+class GuardFailedError(RevstoreError):
+    """A transaction's guard, such as a lock's ``holds``, was false; nothing was written."""
 
 
 class JobLostError(RevstoreError):

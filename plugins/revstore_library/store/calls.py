@@ -16,7 +16,15 @@ from revstore_library.store import txn as transactions
 from revstore_library.store.arguments import INT64_MAX, Span, to_number
 from revstore_library.store.conversion import BYTES, Converter
 from revstore_library.store.methods import Method
-from revstore_library.store.txn import Compare, ExpiringPuts, Get, Operation, Put, Txn
+from revstore_library.store.txn import (
+    Compare,
+    Delete,
+    ExpiringPuts,
+    Get,
+    Operation,
+    Put,
+    Txn,
+)
 from revstore_library.store.values import (
     DeleteResult,
     HashResult,
@@ -141,6 +149,28 @@ def delete(span: Span, prev_kv: bool, converter: Converter[T]) -> Call[DeleteRes
     return Call(
         methods.DELETE, request, _decoder(transactions.delete_result, converter)
     )
+
+
+def delete_unchanged(
+    span: Span, revision: int, prev_kv: bool, converter: Converter[T]
+) -> Call[DeleteResult[T] | None]:
+    """Delete one key if it has this ``mod_revision``; otherwise the result is None."""
+    key, end = span
+    if end:
+        raise UsageError(
+            "if_revision= needs a single key; for a range, use txn with a Compare's "
+            "with_prefix() or with_end()"
+        )
+    unchanged = Compare.mod(key, "=", to_number(revision, "if_revision"))
+    call = txn([unchanged], [Delete(key, prev_kv=prev_kv)], (), BYTES, [])
+
+    def decode(converter: Converter[T], response: Any) -> DeleteResult[T] | None:
+        if not response.succeeded:
+            return None
+        deleted = response.responses[0].response_delete_range
+        return transactions.delete_result(converter, deleted, response.header.revision)
+
+    return Call(call.method, call.request, _decoder(decode, converter))
 
 
 def txn(

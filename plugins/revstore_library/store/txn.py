@@ -12,13 +12,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic, Never, SupportsIndex
+from typing import Any, Generic, Never, Self, SupportsIndex
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.errors import UsageError
 from revstore.proto import rpc_pb2
-from revstore_library.store.arguments import Span, make_explicit_span, to_number
+from revstore_library.store.arguments import (
+    Span,
+    make_explicit_span,
+    make_span,
+    to_number,
+)
 from revstore_library.store.conversion import Converter
 from revstore_library.store.ttl_leases import check_ttl
 from revstore_library.store.values import (
@@ -91,6 +97,8 @@ class Compare(msgspec.Struct, Generic[W_co], frozen=True):
     """One of ``=``, ``!=``, ``<`` and ``>``."""
     field: str
     operand: Any
+    range_end: bytes = b""
+    """Set by ``with_prefix`` and ``with_end``."""
 
     def __post_init__(self) -> None:
         if self.operator not in OPERATORS:
@@ -121,6 +129,22 @@ class Compare(msgspec.Struct, Generic[W_co], frozen=True):
     def lease(cls, key: Key, operator: str, lease: SupportsIndex) -> Compare[Never]:
         """Compare the lease that the key is attached to; 0 if there is none."""
         return Compare(key, operator, "lease", lease)
+
+    def with_prefix(self) -> Self:
+        """Return this condition for every key that starts with its key.
+
+        If there is no such key, it is evaluated as for a key that does not exist.
+        """
+        key, range_end = make_span(None, self.key, None, None)
+        return replace(self, key=key, range_end=range_end)
+
+    def with_end(self, end: Key | None) -> Self:
+        """Like ``with_prefix``, for all keys from its key to ``end``, exclusive.
+
+        With None, the range has no end.
+        """
+        key, range_end = make_span(None, None, self.key, end)
+        return replace(self, key=key, range_end=range_end)
 
 
 TARGETS = {
@@ -163,6 +187,8 @@ def fill_request(
         )
         message = request.compare.add()
         message.key = to_key(compare.key)
+        if compare.range_end:
+            message.range_end = compare.range_end
         message.result, message.target = OPERATORS[compare.operator], TARGETS[field]
         setattr(message, field, operand)
     for op in txn.success:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, SupportsIndex
+from typing import Any, Generic, SupportsIndex, overload
+
+from msgspec import UNSET
 
 from revstore import errors
 from revstore.common.closing import AsyncClosing, opening
@@ -352,6 +354,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             return PutResult(await write_with_ttl(self._connection, ttl_s, 0, put_all))
         return PutResult(await self._connection.put_all(items))
 
+    @overload
     async def delete(
         self,
         key: Key | None = None,
@@ -360,16 +363,35 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         start: Key | None = None,
         end: Key | None = None,
         prev_kv: bool = False,
-    ) -> DeleteResult[V]:
+    ) -> DeleteResult[V]: ...
+    @overload
+    async def delete(
+        self, key: Key, *, if_revision: int, prev_kv: bool = False
+    ) -> DeleteResult[V] | None: ...
+    async def delete(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        prev_kv: bool = False,
+        if_revision: Any = UNSET,
+    ) -> DeleteResult[V] | None:
         """Delete the selected keys in one revision; ``prefix=""`` deletes all keys.
 
-        With ``prev_kv`` the result includes the deleted pairs.
+        With ``prev_kv`` the result includes the deleted pairs. With ``if_revision``,
+        one key is deleted only if that is its ``mod_revision``, or the result is None.
 
         Raises:
             UsageError: no key, prefix or range was given.
         """
         span = make_explicit_span(key, prefix, start, end)
-        return await self._connection.call(calls.delete(span, prev_kv, self._converter))
+        if if_revision is UNSET:  # Not None, which may be a revision that is missing.
+            call = calls.delete(span, prev_kv, self._converter)
+            return await self._connection.call(call)
+        checked = calls.delete_unchanged(span, if_revision, prev_kv, self._converter)
+        return await self._connection.call(checked)
 
     async def txn(
         self,

@@ -6,7 +6,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, SupportsIndex
+from typing import Any, Generic, SupportsIndex, overload
+
+from msgspec import UNSET
 
 from revstore import errors
 from revstore.common.closing import Closing
@@ -351,6 +353,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
             return PutResult(write_with_ttl(self._connection, ttl_s, 0, put_all))
         return PutResult(self._connection.put_all(items))
 
+    @overload
     def delete(
         self,
         key: Key | None = None,
@@ -359,16 +362,35 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         start: Key | None = None,
         end: Key | None = None,
         prev_kv: bool = False,
-    ) -> DeleteResult[V]:
+    ) -> DeleteResult[V]: ...
+    @overload
+    def delete(
+        self, key: Key, *, if_revision: int, prev_kv: bool = False
+    ) -> DeleteResult[V] | None: ...
+    def delete(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        prev_kv: bool = False,
+        if_revision: Any = UNSET,
+    ) -> DeleteResult[V] | None:
         """Delete the selected keys in one revision; ``prefix=""`` deletes all keys.
 
-        With ``prev_kv`` the result includes the deleted pairs.
+        With ``prev_kv`` the result includes the deleted pairs. With ``if_revision``,
+        one key is deleted only if that is its ``mod_revision``, or the result is None.
 
         Raises:
             UsageError: no key, prefix or range was given.
         """
         span = make_explicit_span(key, prefix, start, end)
-        return self._connection.call(calls.delete(span, prev_kv, self._converter))
+        if if_revision is UNSET:  # Not None, which may be a revision that is missing.
+            call = calls.delete(span, prev_kv, self._converter)
+            return self._connection.call(call)
+        checked = calls.delete_unchanged(span, if_revision, prev_kv, self._converter)
+        return self._connection.call(checked)
 
     def txn(
         self,
