@@ -26,6 +26,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.consensus import Consensus, ConsensusStart
+from revstore.interfaces.policy import Policy
 from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles
@@ -326,6 +327,11 @@ class SimulatedPlugins:
         self, name: str, start: ConsensusStart, options: Mapping[str, Any] | None = None
     ) -> Consensus:
         return plugins().make_consensus(name, start, options)
+
+    def make_policy(
+        self, name: str, options: Mapping[str, Any] | None = None
+    ) -> Policy:
+        return plugins().make_policy(name, options)
 
 
 def check_corruption_detection(

@@ -10,6 +10,7 @@ RevstoreError
 │   ├── FutureRevisionError    the store has not reached the revision yet
 │   ├── LeaseNotFoundError     the lease has expired or was revoked
 │   ├── LimitError             the request exceeds a configured limit
+│   ├── RefusedError           a policy or a prefix's quota has refused a write
 │   └── OutcomeUnknown         a write was sent but not acknowledged
 ├── ConflictError              a transaction met conflicts until its timeout
 ├── GuardFailedError           a transaction's guard was false
@@ -115,6 +116,10 @@ class LeaseNotFoundError(ApiError):
 
 class LimitError(ApiError):
     """The request or the store exceeds a limit; the message names the setting."""
+
+
+class RefusedError(ApiError):
+    """A policy or a prefix's quota has refused a write, which had no effect."""
 
 
 class OutcomeUnknown(ApiError):  # noqa: N818 - reads better than OutcomeUnknownError
@@ -349,6 +354,15 @@ def bad_request(detail: str) -> ApiError:
 def not_storable(detail: str) -> ApiError:
     """Return the error for a request that exceeds a backend limit."""
     return ApiError(Code.INVALID_ARGUMENT, f"revstore: {detail}")
+
+
+REFUSED_BY_POLICY = "revstore: refused by policy "
+"""The start of the message of each ``refused_by_policy``."""
+
+
+def refused_by_policy(name: str, reason: str) -> ApiError:
+    """Return the error for a write that a policy has refused, or could not check."""
+    return ApiError(Code.FAILED_PRECONDITION, f"{REFUSED_BY_POLICY}{name}: {reason}")
 
 
 def unreadable_entry(error: Exception) -> ApiError:

@@ -44,10 +44,14 @@ NAMES: dict[str, dict[str, str]] = {
         """,
         "revstore_features.clients.reports": """
             CONNECTIONS_MAX COUNTING_MAX_S DISCONNECT_PATH LIST_PATH ConnectionRow
-            ConnectionTable Disconnect ListConnections MemberConnections
+            ConnectionTable Disconnect ListConnections MemberConnections QuotaReport
         """,
         "revstore_features.clients.roles": """
-            LIMIT_MAX REQUESTS WATCHERS LimitRole effective_limits limit_roles
+            LIMIT_MAX REQUESTS WATCHERS LimitRole LimitsByName effective_limits
+            limit_roles
+        """,
+        "revstore_member.replica.policies.quota_roles": """
+            BYTES KEYS QUOTA_MAX QuotaRole QuotasByPrefix effective_quotas quota_roles
         """,
     },
     "revstore.aio": {
@@ -135,7 +139,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore.common.ports": "reserve_port",
         "revstore.common.question_sender": "QUESTION_SENDER QuestionSender",
         "revstore.common.quantities": """
-            format_decimal_size parse_boolean parse_whole_seconds
+            format_decimal_size parse_boolean parse_size parse_whole_seconds
         """,
         "revstore.common.resolver": "lookup normalize_ip resolve_all reverse_lookup",
         "revstore.common.steps": "advance",

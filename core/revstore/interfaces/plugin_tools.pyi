@@ -39,6 +39,7 @@ from revstore.common.ports import reserve_port
 from revstore.common.quantities import (
     format_decimal_size,
     parse_boolean,
+    parse_size,
     parse_whole_seconds,
 )
 from revstore.common.question_sender import QUESTION_SENDER, QuestionSender
@@ -107,6 +108,7 @@ __all__ = [
     "parse_boolean",
     "parse_duration",
     "parse_seconds",
+    "parse_size",
     "parse_whole_seconds",
     "pause_if_due",
     "read_file",

@@ -37,8 +37,7 @@ from revstore_features.clients.reports import (
     ListConnections,
 )
 from revstore_member.api.lease import KeepAliveHandler
-from revstore_member.api.messages import on_success
-from revstore_member.api.procedures import NESTED
+from revstore_member.api.messages import NESTED, on_success
 from revstore_member.replica.components import Component
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name

@@ -44,7 +44,7 @@ from revstore_features.clients.registry import ClientRegistry, OpenWatch
 from revstore_features.clients.releases import RESIGN, UNLOCK, Releases, read_release
 from revstore_features.clients.roles import REQUESTS, STREAMS
 from revstore_member.api.gate import RequestFirstHandler
-from revstore_member.api.procedures import NESTED
+from revstore_member.api.messages import NESTED
 from revstore_member.api.watch import WATCH
 from revstore_member.replica.replica import Replica
 from revstore_member.state.auth.info import AuthInfo

@@ -22,7 +22,7 @@ from revstore_features.clients.account import Account
 from revstore_features.clients.idle_streams import TOO_MANY_STREAMS
 from revstore_features.clients.registry import OpenWatch
 from revstore_features.clients.roles import REQUESTS, WATCHERS
-from revstore_member.api.procedures import NESTED
+from revstore_member.api.messages import NESTED
 from revstore_member.api.watch import status_text
 
 EXCESS_PER_TURN = 8

@@ -126,6 +126,10 @@ class EmbeddedShell(Inbox):
         """See ``Shell``."""
         self._jobs.put((self.request_pump, None))
 
+    def call_from_thread(self, work: Callable[[], None]) -> None:
+        """See ``Shell``."""
+        self._jobs.put((work, None))
+
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """See ``Shell``."""
         self._timer_sequence += 1

@@ -35,6 +35,8 @@ _SERVER_SPACE_ADVICE = (
 
 def typed_error(error: ApiError, limits: object = None) -> ApiError:
     """Convert an error to its specific type, adding the current limit if known."""
+    if error.message.startswith(errors.REFUSED_BY_POLICY):
+        return errors.RefusedError(error.code, error.message)
     if error not in _ADVICE or error.advice or type(error) is not ApiError:
         return error.fresh()
     error_type, advice = _ADVICE[error]

@@ -28,6 +28,8 @@ from revstore_member.state.apply import wire
 from revstore_member.state.auth.info import AuthInfo
 from revstore_member.state.requests import OnApplied, parse
 
+NESTED = ":nested"
+"""The metadata key that marks a procedure's calls. Clients cannot send it."""
 JOIN_STEP_BYTES = 2 << 20
 RESPONSE_BYTES_MAX = 2**31 - 1
 """etcd's response size limit."""

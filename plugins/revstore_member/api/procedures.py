@@ -43,15 +43,12 @@ from revstore.interfaces.transport import (
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore_member.api.inprocess import DirectStream, invoke, open_stream
-from revstore_member.api.messages import message_types, stream_method
+from revstore_member.api.messages import NESTED, message_types, stream_method
 from revstore_member.api.stream_access import LOGIN_REQUIRED
 from revstore_member.api.watch import WATCH
 from revstore_member.state.requests import parse
 
 _log = logs.get(__name__)
-
-NESTED = ":nested"
-"""The metadata key that marks a procedure's calls. Clients cannot send it."""
 
 WATCH_CLOSED = ApiError(Code.UNKNOWN, "revstore: watch closed unexpectedly")
 

@@ -1,4 +1,4 @@
-"""The route of a write: decode, check quota, validate, authorize, propose.
+"""The route of a write: decode, check space, validate, authorize, ask policies, propose.
 
 Invariants:
 
@@ -8,6 +8,8 @@ Invariants:
    Otherwise each is served alone, with the same result.
 3. The quota check is only an early one; at apply time, the NOSPACE alarm decides.
 4. A write that the alarm would reject stays out of the log, which takes space too.
+5. Policies are asked last, so that nothing can delay or drop a write that they have
+   counted. A write that they refuse neither raises the alarm nor discards history.
 """
 
 from __future__ import annotations
@@ -25,7 +27,12 @@ from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
-from revstore_member.api.messages import check_sent_size, on_success, reply_callback
+from revstore_member.api.messages import (
+    NESTED,
+    check_sent_size,
+    on_success,
+    reply_callback,
+)
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.space.waiting_writes import Write
 from revstore_member.state.apply.requests import (
@@ -71,7 +78,7 @@ class Writes:
                 message, plan = self.read(message)
             # As in etcd, a full store is reported before an invalid request.
             if not self._has_space(len(message), (plan,)):
-                self._wait_or_reject(call, message, plan)
+                self._handle_lack_of_space(call, message, plan)
             elif is_valid:
                 self._admit(call, message, plan)
             else:
@@ -126,7 +133,12 @@ class Writes:
     ) -> None:
         """Propose an authorized request."""
         replica = self.replica
-        replica.propose(self._tag, payload, plan, reply_callback(replica, call), info)
+        done = reply_callback(replica, call)
+        if replica.policies is None or not replica.policies.covers(plan):
+            replica.propose(self._tag, payload, plan, done, info)
+        else:
+            propose = partial(replica.propose, self._tag, payload, plan, info=info)
+            self._ask_policies(call, len(payload), plan, info, propose, done)
 
     def maybe_submit_all(
         self,
@@ -136,9 +148,54 @@ class Writes:
         info: AuthInfo | None,
     ) -> bool:
         """Propose authorized requests as a group, or return False."""
+        policies = self.replica.policies
+        if policies is not None and any(map(policies.covers, plans)):
+            return False
         return all(map(is_small, plans)) and self.replica.propose_group(
             self._tag, data, plans, _Replies(self.replica, calls), info
         )
+
+    def _ask_policies(
+        self,
+        call: Call,
+        size: int,
+        plan: Any,
+        info: AuthInfo | None,
+        propose: Callable[[OnApplied], None],
+        done: OnApplied,
+    ) -> None:
+        assert self.replica.policies is not None
+        self.replica.policies.submit(
+            plan,
+            propose,
+            done,
+            size=size,
+            user=info.username if info else "",
+            is_unlock=NESTED in call.metadata(),
+            is_cancelled=call.cancelled,
+        )
+
+    def _handle_lack_of_space(self, call: Call, message: bytes, plan: Any) -> None:
+        policies = self.replica.policies
+        if policies is None or not policies.covers(plan):
+            self._wait_or_reject(call, message, plan)
+            return
+
+        def on_accepted(_: ApplyResult) -> None:
+            if self._has_space(len(message), (plan,)):
+                self._validate_and_admit(call, message, plan)
+            else:
+                self._wait_or_reject(call, message, plan)
+
+        def skip_proposal(done: OnApplied) -> None:
+            done(ApplyResult(0))
+
+        # This is only a trial. The write is checked again once it has room.
+        if steps := self._check(plan):
+            finish(steps)
+        info = self._authorize(call, (plan,))
+        done = on_success(call, on_accepted)
+        self._ask_policies(call, len(message), plan, info, skip_proposal, done)
 
     def _wait_or_reject(self, call: Call, message: bytes, plan: Any) -> None:
         replica = self.replica

@@ -7,11 +7,12 @@ objects of ``member_state``, and single callbacks for what only the replica can 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from revstore.common import logs
 from revstore.common.steps import Job
 from revstore.interfaces.consensus import (
     Consensus,
@@ -85,7 +86,14 @@ from revstore_member.state.requests import (
 from revstore_member.state.watch.hub import WatchHub
 
 if TYPE_CHECKING:
+    from revstore.interfaces.policy import Policy
+    from revstore_member.replica.policies.policies import Policies
     from revstore_member.replica.space.when_full import WhenFull
+
+LOG = logs.get(__name__)
+
+QUOTA_ROLES = "revstore-quota/"
+"""The start of the names of the roles that store quotas; see ``policies.quota_roles``."""
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -161,6 +169,15 @@ class Assembly(ABC):
         self._build_applier()
         self._build_checks()
         self.store.backend.damage_found.add(lambda error: shell.wake())
+        self.policies: Policies | None = None
+        """None until there is a policy or a quota for a prefix."""
+        self.auth.role_listed.add(self._on_role_listed)
+
+    def start_policies(self, policies: Mapping[str, Policy]) -> None:
+        """Call this once, before the first pump. Raises: PluginError."""
+        if policies:
+            self._build_policies(policies)
+        self._update_quotas()
 
     def attach(self, component: Component) -> None:
         """Add a component after the others. Do that before the first pump."""
@@ -622,6 +639,39 @@ class Assembly(ABC):
         self.attach(self.scrubber)
         self.attach(self.recovery_record)
 
+    def _build_policies(self, policies: Mapping[str, Policy]) -> None:
+        # Most members never need this package.
+        from revstore_member.replica.policies.policies import Policies
+
+        self.policies = Policies(
+            policies,
+            settings=self.settings,
+            shell=self.shell,
+            make_chore=self.make_chore,
+            store=self.store,
+            lifecycle=self.lifecycle,
+            reads=self.reads,
+            long_reads=self.long_reads,
+        )
+        self.hub.followers.append(self.policies.follow)
+        self.attach(self.policies)
+
+    def _on_role_listed(self, role: str) -> None:
+        if role.startswith(QUOTA_ROLES):
+            self._update_quotas()
+
+    def _update_quotas(self) -> None:
+        roles = [role for role in self.auth.state.roles if role.startswith(QUOTA_ROLES)]
+        try:
+            if roles and self.policies is None:
+                self._build_policies({})
+        except (ImportError, OSError) as exc:
+            # The role's entry must have the same effect here as on every other member.
+            LOG.error("cannot enforce quotas yet", error=f"{exc}")
+            self.shell.schedule(self._update_quotas, self.settings.election_timeout_s)
+        if self.policies is not None:
+            self.policies.set_quotas(roles)
+
     def _reload_state(self) -> None:
         """Reload all state that is derived from the store. Raises: StorageError."""
         self.hub.resync()
@@ -629,3 +679,6 @@ class Assembly(ABC):
         self.auth.reload()
         self.alarms.reload()
         self.cluster.reload()
+        if self.policies is not None:
+            self.policies.meter.reset()
+        self._update_quotas()

@@ -685,4 +685,6 @@ class Replica(Assembly):
     def busy(self) -> bool:
         """Return whether requests are pending."""
         is_applying = bool(self.applier or self.applier.deferred)
-        return bool(self.pending_proposals or is_applying or self.waiting_writes)
+        is_checking = self.policies is not None and self.policies.is_busy
+        is_waiting = is_checking or self.waiting_writes
+        return bool(self.pending_proposals or is_applying or is_waiting)

@@ -29,6 +29,9 @@ class Shell(Protocol):
     def wake(self) -> None:
         """Run ``Replica.pump`` soon. Thread-safe."""
 
+    def call_from_thread(self, work: Callable[[], None]) -> None:
+        """Run ``work`` on the loop soon, unless the loop has ended. Thread-safe."""
+
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run ``work`` on the loop after at least ``delay_s`` seconds."""
 
@@ -60,6 +63,10 @@ class GuardedShell:
     def wake(self) -> None:
         """See ``Shell``."""
         self._shell.wake()
+
+    def call_from_thread(self, work: Callable[[], None]) -> None:
+        """See ``Shell``."""
+        self._shell.call_from_thread(partial(self._call, work))
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """See ``Shell``."""

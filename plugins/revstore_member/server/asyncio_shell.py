@@ -326,6 +326,13 @@ class AsyncNode:
             except RuntimeError:
                 pass  # The loop is closed.
 
+    def call_from_thread(self, work: Callable[[], None]) -> None:
+        """See ``Shell``."""
+        try:
+            self._loop.call_soon_threadsafe(work)
+        except RuntimeError:
+            pass  # The loop is closed.
+
     def _on_wake(self) -> None:
         self._woken = False
         self.pump.on_log_synced()

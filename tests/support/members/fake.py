@@ -105,7 +105,7 @@ class FakeMember(Closing):
         self.max_txn_ops = 128
         self.max_request_bytes = 1_572_864
         self.quota_bytes = 0
-        self.when_full = None
+        self.when_full = self.policies = None
         self.reserve = SimpleNamespace(is_below_data=False)
         self.is_leader = True
         self.leader = MEMBER

@@ -6,6 +6,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
+from queue import SimpleQueue
 from random import Random
 from typing import Any, TypeVar
 
@@ -38,6 +39,8 @@ class VirtualShell:
         self.clock = ManualClock()
         self.thread_work: deque[Callable[[], None]] = deque()
         self._scheduled: list[tuple[float, int, Callable[[], None]]] = []
+        self.thread_calls: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self.awaits_policies = True
         self._number = 0
         self.member: OpenMember | None = None
 
@@ -79,6 +82,9 @@ class VirtualShell:
 
     wake = request_pump
 
+    def call_from_thread(self, work: Callable[[], None]) -> None:
+        self.thread_calls.put(work)
+
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         self._number += 1
         heapq.heappush(self._scheduled, (self.clock.time + delay_s, self._number, work))
@@ -116,6 +122,16 @@ class VirtualShell:
         for _ in range(4):
             self.sync()
             self.run_thread_work()
+            self.run_due()
+            self.run_policies()
+
+    def run_policies(self) -> None:
+        """Serve the policies' threads until all have answered, unless one is to hang."""
+        queues = self.replica.policies.queues if self.replica.policies else ()
+        while not self.thread_calls.empty() or (
+            self.awaits_policies and any(q._idle_ticks is not None for q in queues)
+        ):
+            self.thread_calls.get()()
             self.run_due()
 
     def advance(self, seconds: float) -> None:

@@ -8,7 +8,7 @@ from functools import partial
 from math import ceil
 from pathlib import Path
 from random import Random
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from revstore.common import logs
 from revstore.common.damage import damaged
@@ -62,6 +62,9 @@ from revstore_member.state.mvcc.store import Store
 from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.options import WatchOptions
 
+if TYPE_CHECKING:
+    from revstore.interfaces.policy import Policy
+
 LOG = logs.get(__name__)
 
 BOOTSTRAP_TERM = 1
@@ -98,6 +101,10 @@ class PluginFactory(Protocol):
         options: Mapping[str, Any] | None = None,
     ) -> Consensus: ...
 
+    def make_policy(
+        self, name: str, options: Mapping[str, Any] | None = None
+    ) -> Policy: ...
+
 
 def open_replica(
     settings: MemberSettings,
@@ -115,6 +122,7 @@ def open_replica(
     random = start.random
     external = start.external
     with ExitStack() as on_error:
+        policies = _make_policies(settings, plugins, on_error)
         initial, metadata = initial_identity(settings, start, storage.has_log)
         backend, wal = _open_storage(
             settings,
@@ -185,8 +193,19 @@ def open_replica(
         replica = Replica(settings, parts, shell, state.id, cluster_id, seed, wall_now)
         if settings.quota_bytes > 0:
             backend.set_quota(settings.quota_bytes)
+        replica.start_policies(policies)
         on_error.pop_all()
         return replica
+
+
+def _make_policies(
+    settings: MemberSettings, plugins: PluginFactory, on_error: ExitStack
+) -> dict[str, Policy]:
+    policies = {}
+    for choice in settings.policies:
+        policies[choice.name] = plugins.make_policy(choice.name, dict(choice.options))
+        on_error.callback(policies[choice.name].close)
+    return policies
 
 
 def _open_storage(

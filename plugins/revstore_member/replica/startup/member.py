@@ -132,6 +132,8 @@ def close_member(member: OpenMember) -> None:
         for close in (replica.backend.close, replica.wal.close, replica.store.close):
             closing.callback(partial(close_quietly, close) if failed else close)
         closing.callback(replica.listeners.close)
+        if replica.policies is not None:
+            closing.callback(replica.policies.close)
         if not failed:
             replica.flusher.flush_at_close()
             replica.retention.close()

@@ -30,6 +30,7 @@ from revstore_member.state.auth.state import AuthState
 from revstore_member.state.auth.token_kinds import make_tokens
 from revstore_member.state.auth.tokens import TOKEN_TTL_S, get_token
 from revstore_member.state.mvcc.store import Store
+from revstore_member.state.observers import Observers
 from revstore_member.state.requests import Tag
 
 LOG = logs.get(__name__)
@@ -88,6 +89,8 @@ class AuthStore(AuthChecks):
         self._certificate_users = certificate_users
         self.observers: dict[object, Callable[[], None]] = {}
         """Callbacks by owner, called at once after a change that may reduce access."""
+        self.role_listed: Observers[[str]] = Observers()
+        """A role was added or deleted. An observer must not raise."""
         self.tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
         super().__init__(AuthState(store))
 
@@ -294,6 +297,7 @@ class AuthStore(AuthChecks):
             raise errors.ROLE_ALREADY_EXIST.fresh()
         self._state.put_role(Role(name=request.name.encode()))
         self._state.bump()
+        self.role_listed.notify(request.name)
         return DONE
 
     def apply_role_delete(self, request: rpc_pb2.AuthRoleDeleteRequest) -> ApplyResult:
@@ -306,6 +310,7 @@ class AuthStore(AuthChecks):
             user = self._state.users[name]
             self._set_roles(user, [r for r in user.roles if r != request.role])
         self._state.bump()
+        self.role_listed.notify(request.role)
         if holders:  # Checking every watcher again can take seconds.
             self._notify_observers()
         return DONE

@@ -62,6 +62,8 @@ class WatchHub:
         self._notify_sequence = 0
         self.work_added: Observers[[]] = Observers()
         """There is new work for ``step``."""
+        self.followers: list[Callable[[Sequence[Event]], None]] = []
+        """Each gets all events that ``notify`` gets."""
 
     @property
     def delivering(self) -> bool:
@@ -89,6 +91,8 @@ class WatchHub:
 
         Duplicates are ignored. After a gap, live watchers catch up from history.
         """
+        for follow in self.followers:
+            follow(events)
         if self.watchers.count == 0 or not events:
             return
         if not self._delivery.add(events, may_send=not self._reviews.pending):

@@ -181,7 +181,7 @@ async def record_failure(
         ]
         try:
             await store.txn([*guard, unchanged], move)
-        except errors.LimitError:
+        except (errors.LimitError, errors.RefusedError):
             await store.txn([*guard, unchanged], park)
         return
     attempts = replace(attempts, explicit_backoff=policy.is_explicit)

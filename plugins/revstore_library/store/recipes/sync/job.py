@@ -180,7 +180,7 @@ def record_failure(
         ]
         try:
             store.txn([*guard, unchanged], move)
-        except errors.LimitError:
+        except (errors.LimitError, errors.RefusedError):
             store.txn([*guard, unchanged], park)
         return
     attempts = replace(attempts, explicit_backoff=policy.is_explicit)

@@ -159,6 +159,16 @@ def decode_lease(row: bytes) -> int:
     return lease_at(row, match.end()) if match else 0
 
 
+def pair_size(row: bytes) -> int:
+    """Return the length of a live row's key plus that of its value."""
+    key_bytes, key_start = read_varint(row, 1) if row[0] == _KEY_TAG else (0, 0)
+    match = FIELDS(row, key_start + key_bytes)
+    position = match.end() if match else len(row)
+    if position == len(row) or row[position] != _VALUE_TAG:
+        return key_bytes
+    return key_bytes + read_varint(row, position + 1)[0]
+
+
 def split_row(row: bytes) -> tuple[bytes, bytes, bytes, int]:
     """Return a live row's key, tombstone, mod_revision (as a varint) and lease.
 

@@ -1,0 +1,26 @@
+"""Finds the prefixes that a key has, among many."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from revstore.interfaces.policy import DeleteOperation
+
+
+class PrefixSet:
+    """An immutable set of prefixes, which may be nested."""
+
+    def __init__(self, prefixes: Iterable[bytes] = ()) -> None:
+        self.prefixes = frozenset(prefixes)
+        self._lengths = sorted(set(map(len, self.prefixes)))
+
+    def of(self, key: bytes) -> list[bytes]:
+        """Return the key's prefixes, shortest first."""
+        prefixes = self.prefixes
+        size = len(key)
+        return [key[:n] for n in self._lengths if n <= size and key[:n] in prefixes]
+
+    def is_touched_by(self, delete: DeleteOperation) -> bool:
+        if not delete.end:
+            return bool(self.of(delete.key))
+        return any(map(delete.touches, self.prefixes))

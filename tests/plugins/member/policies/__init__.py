@@ -1,0 +1,1 @@
+"""Tests of policies, and of the quotas for prefixes."""
