@@ -155,11 +155,15 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "revstore.recipes": {
         "revstore_library.store.recipes.aio": """
-            AsyncCounter AsyncElection AsyncHeldLock AsyncJob AsyncLock AsyncQueue
+            AsyncCounter AsyncElection AsyncHeldLock AsyncJob AsyncLeadership AsyncLock
+            AsyncQueue AsyncRegistration
         """,
         "revstore_library.store.recipes.attempts": "DeadJob",
+        "revstore_library.store.recipes.cancellation": "CampaignCanceledError",
         "revstore_library.store.recipes.lock_lost": "LockLostError",
-        "revstore_library.store.recipes.sync": "Counter Election HeldLock Job Lock Queue",
+        "revstore_library.store.recipes.sync": """
+            Counter Election HeldLock Job Leadership Lock Queue Registration
+        """,
     },
 }
 """By public module and by origin, the names. ``public=private`` renames one."""

@@ -1,6 +1,7 @@
-"""Counters, locks, elections and queues for any store; use ``Async...`` with asyncio.
+"""Counters, locks, elections, registrations and queues for any store.
 
 They are built on transactions, leases and watches, so they also work on etcd.
+With asyncio, use the classes whose names begin with ``Async``.
 """
 
 from revstore.public_names import lazy_names

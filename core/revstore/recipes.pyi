@@ -4,18 +4,23 @@ from revstore_library.store.recipes.aio import (
     AsyncElection,
     AsyncHeldLock,
     AsyncJob,
+    AsyncLeadership,
     AsyncLock,
     AsyncQueue,
+    AsyncRegistration,
 )
 from revstore_library.store.recipes.attempts import DeadJob
+from revstore_library.store.recipes.cancellation import CampaignCanceledError
 from revstore_library.store.recipes.lock_lost import LockLostError
 from revstore_library.store.recipes.sync import (
     Counter,
     Election,
     HeldLock,
     Job,
+    Leadership,
     Lock,
     Queue,
+    Registration,
 )
 
 __all__ = [
@@ -23,14 +28,19 @@ __all__ = [
     "AsyncElection",
     "AsyncHeldLock",
     "AsyncJob",
+    "AsyncLeadership",
     "AsyncLock",
     "AsyncQueue",
+    "AsyncRegistration",
+    "CampaignCanceledError",
     "Counter",
     "DeadJob",
     "Election",
     "HeldLock",
     "Job",
+    "Leadership",
     "Lock",
     "LockLostError",
     "Queue",
+    "Registration",
 ]

@@ -32,6 +32,10 @@ class AsyncBackground:
     async def stop(self) -> None:
         """Cancel the function, and wait for its end."""
         self._task.cancel()
+        await self.join()
+
+    async def join(self) -> None:
+        """Wait for the function's end."""
         await asyncio.wait([self._task])
 
 
@@ -44,6 +48,10 @@ class Background:
 
     def stop(self) -> None:
         """Wait for the function's end, which the caller must have arranged."""
+        self.join()
+
+    def join(self) -> None:
+        """Wait for the function's end, unless that is the caller."""
         if self._thread is not threading.current_thread():
             self._thread.join()
 

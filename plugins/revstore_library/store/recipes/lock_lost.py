@@ -21,8 +21,12 @@ def log_loss(prefix: bytes) -> None:
     LOG.warn(_describe(prefix))
 
 
+def lock_name(prefix: bytes) -> str:
+    return prefix.removesuffix(b"/").decode(errors="backslashreplace")
+
+
 def _describe(prefix: bytes) -> str:
-    name = prefix.removesuffix(b"/").decode(errors="backslashreplace")
+    name = lock_name(prefix)
     return (
         f"the lock {name!r} was lost before it was released, and "
         "another caller may have held it; increase its ttl_s if holders can pause for "

@@ -7,15 +7,17 @@ from contextlib import suppress
 from typing import Never
 
 from revstore import errors
-from revstore.errors import Code, OutcomeUnknown, Unavailable, UsageError
+from revstore.errors import OutcomeUnknown, Unavailable, UsageError
 from revstore_library.store.aio.lease import AsyncLease
 from revstore_library.store.aio.store import AsyncStore
 from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.recipes.aio.access import (
     claim_lease,
+    is_outage,
     raise_unless_compacted,
     write_once,
 )
+from revstore_library.store.recipes.cancellation import Cancellation
 from revstore_library.store.recipes.lock_lost import log_loss, lost_error
 from revstore_library.store.ttl_leases import is_ttl_lease
 from revstore_library.store.txn import Compare, Put
@@ -29,9 +31,15 @@ class AsyncContender:
     """One acquisition of a lock. Call ``join``, ``wait``, and in any case ``leave``."""
 
     def __init__(
-        self, store: AsyncStore, prefix: bytes, ttl_s: int, value: str | bytes
+        self,
+        store: AsyncStore,
+        prefix: bytes,
+        ttl_s: int,
+        value: str | bytes,
+        cancellation: Cancellation,
     ) -> None:
         self._store = store
+        self._cancellation = cancellation
         self._ttl_s = ttl_s
         self._value = value
         self._lease: AsyncLease | None = None
@@ -55,6 +63,7 @@ class AsyncContender:
 
     async def join(self) -> None:
         """Create our key, behind all others."""
+        self._check_present()
         lease = self._lease = await claim_lease(self._store, self._ttl_s)
         self._check_present()
         lease.keep()
@@ -82,11 +91,9 @@ class AsyncContender:
                 if time_left(deadline) == 0 or not self._is_transient(error):
                     raise
 
-    def _is_transient(self, error: errors.ApiError | Unavailable) -> bool:
-        if isinstance(error, errors.ApiError):
-            return error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+    def _is_transient(self, error: errors.RevstoreError) -> bool:
         is_ours = not self._has_left and self._pid == os.getpid()
-        return is_ours and not isinstance(error, errors.ClosedError)
+        return is_ours and is_outage(error)
 
     async def _wait(self, deadline: float | None) -> bool:
         while True:
@@ -103,7 +110,7 @@ class AsyncContender:
             except (errors.CompactedError, errors.FutureRevisionError):
                 continue  # The second follows a restore.
             if ahead is None:
-                if not self.lost:
+                if not (self.lost or self._cancellation.is_set):
                     return True
             elif not is_contender(ahead):
                 await self._wait_for_unknown(ahead, revision, deadline)
@@ -111,6 +118,7 @@ class AsyncContender:
                 return False
 
     def _check_present(self) -> None:
+        self._cancellation.check()
         if self._has_left:
             raise Unavailable("the lock was released while this call waited for it")
 
@@ -139,7 +147,7 @@ class AsyncContender:
         watcher = self._store.watch(key, start_revision=revision + 1, puts=False)
         try:
             async with watcher:
-                while not self.lost:
+                while not (self.lost or self._cancellation.is_set):
                     left_s = time_left(deadline)
                     is_last = left_s is not None and left_s <= LOSS_CHECK_S
                     if await watcher.next_event(left_s if is_last else LOSS_CHECK_S):
@@ -170,6 +178,12 @@ class AsyncContender:
                 await lease.revoke()
             self._lease = None
 
+    async def publish(self, value: str | bytes) -> None:
+        """Change our key's value. Raises: LockLostError, OutcomeUnknown."""
+        put = Put(self._key, value, keep_lease=True)
+        if self.lost or not await self._store.txn([self.holds], [put]):
+            raise lost_error(self.prefix)
+
     async def release(self, *, raises: bool, presume_lost: bool = False) -> None:
         """Give up the lock after holding it, and report if it was lost before.
 
@@ -178,7 +192,7 @@ class AsyncContender:
         """
         was_lost = presume_lost
         try:
-            was_lost = was_lost or await self._was_lost()
+            was_lost = was_lost or await self.was_lost()
         finally:
             try:
                 await self.leave()
@@ -191,7 +205,7 @@ class AsyncContender:
         if was_lost:
             log_loss(self.prefix)
 
-    async def _was_lost(self) -> bool:
+    async def was_lost(self) -> bool:
         """Ask the store, since ``lost`` notices a loss a moment late."""
         try:
             return not await self._check_key()
@@ -213,7 +227,11 @@ async def read_keys(
     """Return the pairs directly under a lock's name. Deeper ones are other names'."""
     # Not ``keys_only``, with which a server may omit the leases.
     pairs = store.range(prefix=prefix, revision=revision)
-    return [pair async for pair in pairs if b"/" not in pair.key[len(prefix) :]]
+    return [pair async for pair in pairs if is_directly_under(prefix, pair.key)]
+
+
+def is_directly_under(prefix: bytes, key: bytes) -> bool:
+    return b"/" not in key[len(prefix) :]
 
 
 def is_contender(pair: KeyValue) -> bool:

@@ -6,6 +6,7 @@ import os
 from typing import Never, NoReturn, Self
 
 from revstore.errors import UsageError
+from revstore_library.store.recipes.aio.access import wait_until
 from revstore_library.store.recipes.aio.contender import AsyncContender
 from revstore_library.store.txn import Compare
 
@@ -42,6 +43,10 @@ class AsyncHeldLock:
         """True if this acquisition is known to have ended."""
         return self._is_released or self._contender.lost
 
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until ``lost`` is true; return False on timeout."""
+        return await wait_until(lambda: self.lost, timeout_s)
+
     async def release(self) -> None:
         """Release the lock. Further calls have no effect.
 
@@ -54,6 +59,9 @@ class AsyncHeldLock:
         if self._is_released or self._pid != os.getpid():
             return
         self._is_released = True
+        await self._give_up(raises=raises)
+
+    async def _give_up(self, *, raises: bool) -> None:
         await self._contender.release(raises=raises)
 
     async def __aenter__(self) -> Self:

@@ -1,4 +1,4 @@
-"""Locks and elections."""
+"""Locks."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ from typing import Any, Never, Self, overload
 from revstore.errors import UsageError
 from revstore_library.store.aio.store import AsyncBaseStore
 from revstore_library.store.arguments import deadline_after, to_number
-from revstore_library.store.recipes.aio.access import plain_store
-from revstore_library.store.recipes.aio.contender import (
-    AsyncContender,
-    is_contender,
-    read_keys,
-)
+from revstore_library.store.recipes.aio.access import plain_store, wait_until
+from revstore_library.store.recipes.aio.contender import AsyncContender
 from revstore_library.store.recipes.aio.held_lock import AsyncHeldLock
 from revstore_library.store.recipes.callers import calling_task
+from revstore_library.store.recipes.cancellation import Cancellation
 from revstore_library.store.recipes.turns import Turn, Turns
 from revstore_library.store.txn import Compare
-from revstore_library.store.values import Key, KeyValue, to_key
+from revstore_library.store.values import Key, to_key
 
 NOT_THE_HOLDER = (
     "this thread or task does not hold the lock; acquire it first, or have its holder "
@@ -49,6 +46,7 @@ class AsyncLock:
         self._prefix = to_key(name) + b"/"
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         self._turns: Turns[AsyncContender] = Turns()
+        self._cancellation = Cancellation()
 
     @overload
     async def take(self, timeout_s: None = None) -> AsyncHeldLock: ...
@@ -63,21 +61,27 @@ class AsyncLock:
         Raises:
             UsageError: a leased key of unknown purpose is in the way.
         """
-        return await self._take("", deadline_after(timeout_s))
+        contender = await self._win("", deadline_after(timeout_s))
+        return None if contender is None else AsyncHeldLock(contender)
 
-    async def _take(
+    async def _win(
         self, value: str | bytes, deadline: float | None
-    ) -> AsyncHeldLock | None:
-        contender = AsyncContender(self._store, self._prefix, self._ttl_s, value)
-        held = None
+    ) -> AsyncContender | None:
+        """Return a contender that holds the lock, or None at the deadline."""
+        contender = self._make_contender(value)
+        has_won = False
         try:
             await contender.join()
-            if await contender.wait(deadline):
-                held = AsyncHeldLock(contender)
-            return held
+            has_won = await contender.wait(deadline)
+            return contender if has_won else None
         finally:
-            if held is None:
+            if not has_won:
                 await contender.leave()
+
+    def _make_contender(self, value: str | bytes) -> AsyncContender:
+        return AsyncContender(
+            self._store, self._prefix, self._ttl_s, value, self._cancellation
+        )
 
     async def acquire(self, timeout_s: float | None = None) -> bool:
         """Wait for the lock; return False on timeout.
@@ -91,7 +95,7 @@ class AsyncLock:
         return await self._acquire("", deadline_after(timeout_s))
 
     async def _acquire(self, value: str | bytes, deadline: float | None) -> bool:
-        contender = AsyncContender(self._store, self._prefix, self._ttl_s, value)
+        contender = self._make_contender(value)
         turn = self._turns.begin(calling_task(), contender)
         try:
             await contender.join()
@@ -109,10 +113,13 @@ class AsyncLock:
 
         Raises UsageError unless this thread or task has acquired it.
         """
+        return self._own_contender().holds
+
+    def _own_contender(self) -> AsyncContender:
         turn = self._turns.own(calling_task())
         if turn is None or not turn.is_held:
             raise UsageError(NOT_THE_HOLDER)
-        return turn.contender.holds
+        return turn.contender
 
     @property
     def fence(self) -> int:
@@ -132,6 +139,15 @@ class AsyncLock:
             return True
         turn.knows_of_loss = turn.contender.lost
         return turn.knows_of_loss
+
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until ``lost`` is true; return False on timeout.
+
+        Raises UsageError if this thread or task has never held the lock.
+        """
+        if not self._turns.fence(calling_task()):
+            raise UsageError(NOT_THE_HOLDER)
+        return await wait_until(lambda: self.lost, timeout_s)
 
     async def release(self) -> None:
         """Release the lock that this thread or task has acquired. Idempotent.
@@ -172,32 +188,3 @@ class AsyncLock:
         if (turn := self._turns.leave_block(calling_task())) is not None:
             # The block's own exception must not be replaced.
             await self._end(turn, raises=kind is None)
-
-
-class AsyncElection(AsyncLock):
-    """Leader election: a lock whose holder publishes a value."""
-
-    async def campaign(
-        self, value: str | bytes, timeout_s: float | None = None
-    ) -> bool:
-        """Wait to become the leader; return False on timeout."""
-        return await self._acquire(value, deadline_after(timeout_s))
-
-    @overload
-    async def lead(
-        self, value: str | bytes, timeout_s: None = None
-    ) -> AsyncHeldLock: ...
-    @overload
-    async def lead(
-        self, value: str | bytes, timeout_s: float
-    ) -> AsyncHeldLock | None: ...
-    async def lead(
-        self, value: str | bytes, timeout_s: float | None = None
-    ) -> AsyncHeldLock | None:
-        """Like ``campaign``, but return a handle as ``take`` does; None on timeout."""
-        return await self._take(value, deadline_after(timeout_s))
-
-    async def leader(self) -> KeyValue | None:
-        """Return the leader's pair; its ``create_revision`` is the fencing token."""
-        candidates = filter(is_contender, await read_keys(self._store, self._prefix))
-        return min(candidates, key=lambda pair: pair.create_revision, default=None)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import SystemRandom
 from typing import Any
@@ -14,11 +14,17 @@ from revstore.errors import (
     UsageError,
 )
 from revstore_library.store import calls
+from revstore_library.store.arguments import deadline_after, time_left
+from revstore_library.store.background import Flow
 from revstore_library.store.sync.lease import Lease
 from revstore_library.store.sync.store import BaseStore, Store
 from revstore_library.store.ttl_leases import CLAIM_IDS
 from revstore_library.store.txn import Compare, Operation
 from revstore_library.store.values import TxnResult, WatchCanceled
+
+POLL_S = 0.05
+RETRY_S = 0.5
+"""The pause before a recipe that outlasts outages tries again."""
 
 
 def plain_store(recipe: object, store: BaseStore[Any, Any]) -> Store:
@@ -67,6 +73,26 @@ def write_once(
                 if result.succeeded:
                     return result
         raise
+
+
+def is_outage(error: BaseException) -> bool:
+    """Return whether an error only says that the store did not serve a call just now."""
+    if isinstance(error, errors.ApiError):
+        codes = (errors.Code.UNAVAILABLE, errors.Code.DEADLINE_EXCEEDED)
+        return error.code in codes or isinstance(error, OutcomeUnknown)
+    is_closed = isinstance(error, errors.ClosedError)
+    return isinstance(error, errors.Unavailable) and not is_closed
+
+
+def wait_until(condition: Callable[[], bool], timeout_s: float | None) -> bool:
+    """Poll a condition that takes no request; return False on timeout."""
+    deadline = deadline_after(timeout_s)
+    while not condition():
+        left_s = time_left(deadline)
+        if left_s == 0:
+            return False
+        Flow.sleep(POLL_S if left_s is None else min(left_s, POLL_S))
+    return True
 
 
 def raise_unless_compacted(canceled: WatchCanceled) -> None:

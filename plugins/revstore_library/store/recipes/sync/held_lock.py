@@ -7,6 +7,7 @@ import os
 from typing import Never, NoReturn, Self
 
 from revstore.errors import UsageError
+from revstore_library.store.recipes.sync.access import wait_until
 from revstore_library.store.recipes.sync.contender import Contender
 from revstore_library.store.txn import Compare
 
@@ -43,6 +44,10 @@ class HeldLock:
         """True if this acquisition is known to have ended."""
         return self._is_released or self._contender.lost
 
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until ``lost`` is true; return False on timeout."""
+        return wait_until(lambda: self.lost, timeout_s)
+
     def release(self) -> None:
         """Release the lock. Further calls have no effect.
 
@@ -55,6 +60,9 @@ class HeldLock:
         if self._is_released or self._pid != os.getpid():
             return
         self._is_released = True
+        self._give_up(raises=raises)
+
+    def _give_up(self, *, raises: bool) -> None:
         self._contender.release(raises=raises)
 
     def __enter__(self) -> Self:

@@ -1,5 +1,5 @@
 # Generated from revstore_library/store/recipes/aio/lock.py by tests.tools.make_sync; do not edit.
-"""Locks and elections."""
+"""Locks."""
 
 from __future__ import annotations
 
@@ -9,17 +9,14 @@ from typing import Any, Never, Self, overload
 from revstore.errors import UsageError
 from revstore_library.store.arguments import deadline_after, to_number
 from revstore_library.store.recipes.callers import calling_thread
-from revstore_library.store.recipes.sync.access import plain_store
-from revstore_library.store.recipes.sync.contender import (
-    Contender,
-    is_contender,
-    read_keys,
-)
+from revstore_library.store.recipes.cancellation import Cancellation
+from revstore_library.store.recipes.sync.access import plain_store, wait_until
+from revstore_library.store.recipes.sync.contender import Contender
 from revstore_library.store.recipes.sync.held_lock import HeldLock
 from revstore_library.store.recipes.turns import Turn, Turns
 from revstore_library.store.sync.store import BaseStore
 from revstore_library.store.txn import Compare
-from revstore_library.store.values import Key, KeyValue, to_key
+from revstore_library.store.values import Key, to_key
 
 NOT_THE_HOLDER = (
     "this thread or task does not hold the lock; acquire it first, or have its holder "
@@ -50,6 +47,7 @@ class Lock:
         self._prefix = to_key(name) + b"/"
         self._ttl_s = to_number(ttl_s, "ttl_s", 1)
         self._turns: Turns[Contender] = Turns()
+        self._cancellation = Cancellation()
 
     @overload
     def take(self, timeout_s: None = None) -> HeldLock: ...
@@ -64,19 +62,25 @@ class Lock:
         Raises:
             UsageError: a leased key of unknown purpose is in the way.
         """
-        return self._take("", deadline_after(timeout_s))
+        contender = self._win("", deadline_after(timeout_s))
+        return None if contender is None else HeldLock(contender)
 
-    def _take(self, value: str | bytes, deadline: float | None) -> HeldLock | None:
-        contender = Contender(self._store, self._prefix, self._ttl_s, value)
-        held = None
+    def _win(self, value: str | bytes, deadline: float | None) -> Contender | None:
+        """Return a contender that holds the lock, or None at the deadline."""
+        contender = self._make_contender(value)
+        has_won = False
         try:
             contender.join()
-            if contender.wait(deadline):
-                held = HeldLock(contender)
-            return held
+            has_won = contender.wait(deadline)
+            return contender if has_won else None
         finally:
-            if held is None:
+            if not has_won:
                 contender.leave()
+
+    def _make_contender(self, value: str | bytes) -> Contender:
+        return Contender(
+            self._store, self._prefix, self._ttl_s, value, self._cancellation
+        )
 
     def acquire(self, timeout_s: float | None = None) -> bool:
         """Wait for the lock; return False on timeout.
@@ -90,7 +94,7 @@ class Lock:
         return self._acquire("", deadline_after(timeout_s))
 
     def _acquire(self, value: str | bytes, deadline: float | None) -> bool:
-        contender = Contender(self._store, self._prefix, self._ttl_s, value)
+        contender = self._make_contender(value)
         turn = self._turns.begin(calling_thread(), contender)
         try:
             contender.join()
@@ -108,10 +112,13 @@ class Lock:
 
         Raises UsageError unless this thread or task has acquired it.
         """
+        return self._own_contender().holds
+
+    def _own_contender(self) -> Contender:
         turn = self._turns.own(calling_thread())
         if turn is None or not turn.is_held:
             raise UsageError(NOT_THE_HOLDER)
-        return turn.contender.holds
+        return turn.contender
 
     @property
     def fence(self) -> int:
@@ -131,6 +138,15 @@ class Lock:
             return True
         turn.knows_of_loss = turn.contender.lost
         return turn.knows_of_loss
+
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until ``lost`` is true; return False on timeout.
+
+        Raises UsageError if this thread or task has never held the lock.
+        """
+        if not self._turns.fence(calling_thread()):
+            raise UsageError(NOT_THE_HOLDER)
+        return wait_until(lambda: self.lost, timeout_s)
 
     def release(self) -> None:
         """Release the lock that this thread or task has acquired. Idempotent.
@@ -169,26 +185,3 @@ class Lock:
         if (turn := self._turns.leave_block(calling_thread())) is not None:
             # The block's own exception must not be replaced.
             self._end(turn, raises=kind is None)
-
-
-class Election(Lock):
-    """Leader election: a lock whose holder publishes a value."""
-
-    def campaign(self, value: str | bytes, timeout_s: float | None = None) -> bool:
-        """Wait to become the leader; return False on timeout."""
-        return self._acquire(value, deadline_after(timeout_s))
-
-    @overload
-    def lead(self, value: str | bytes, timeout_s: None = None) -> HeldLock: ...
-    @overload
-    def lead(self, value: str | bytes, timeout_s: float) -> HeldLock | None: ...
-    def lead(
-        self, value: str | bytes, timeout_s: float | None = None
-    ) -> HeldLock | None:
-        """Like ``campaign``, but return a handle as ``take`` does; None on timeout."""
-        return self._take(value, deadline_after(timeout_s))
-
-    def leader(self) -> KeyValue | None:
-        """Return the leader's pair; its ``create_revision`` is the fencing token."""
-        candidates = filter(is_contender, read_keys(self._store, self._prefix))
-        return min(candidates, key=lambda pair: pair.create_revision, default=None)

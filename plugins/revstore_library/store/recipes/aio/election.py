@@ -1,0 +1,157 @@
+"""Elections, and the life cycle of their leaders."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any, overload
+
+from revstore.common import logs
+from revstore.errors import GuardFailedError, RevstoreError, UsageError
+from revstore_library.store.arguments import deadline_after
+from revstore_library.store.background import AsyncFlow
+from revstore_library.store.recipes.aio.access import RETRY_S, is_outage, wait_until
+from revstore_library.store.recipes.aio.contender import AsyncContender, read_keys
+from revstore_library.store.recipes.aio.leadership import AsyncLeadership
+from revstore_library.store.recipes.aio.lock import AsyncLock
+from revstore_library.store.recipes.aio.observer import AsyncObserver, find_leader
+from revstore_library.store.recipes.cancellation import CampaignCanceledError
+from revstore_library.store.recipes.lock_lost import LockLostError, lock_name
+from revstore_library.store.values import KeyValue
+
+LOG = logs.get(__name__)
+
+
+class AsyncElection(AsyncLock):
+    """Leader election: a lock whose holder publishes a value."""
+
+    async def run(
+        self,
+        value: str | bytes,
+        work: Callable[[AsyncLeadership], Coroutine[Any, Any, object]],
+    ) -> None:
+        """Call ``work(leadership)`` for each term as the leader, and campaign again.
+
+        When a term is lost, a coroutine is cancelled. A synchronous function runs on
+        the caller's thread, and must return once ``leadership.lost`` is true. No
+        campaign begins until the work has ended.
+
+        If the work fails because the term is lost or the store is unavailable, it
+        starts over in a new term. Any other exception propagates.
+
+        This returns after ``cancel``, once the store is closed, or if the work returns
+        while it still leads. In each case it resigns first.
+        """
+        if not callable(work):
+            raise UsageError(f"run needs the function itself, not its result {work!r}")
+        while not self._is_over():
+            try:
+                contender = await self._win(value, None)
+                assert contender is not None
+                if await self._serve(contender, work):
+                    return
+            except Exception as error:
+                if not self._can_outlast(error):
+                    raise
+                if not self._is_over():
+                    name = lock_name(self._prefix)
+                    LOG.warn(f"campaigning for {name!r} again, after {error!r}")
+                await wait_until(self._is_over, RETRY_S)
+
+    async def _serve(
+        self,
+        contender: AsyncContender,
+        work: Callable[[AsyncLeadership], Coroutine[Any, Any, object]],
+    ) -> bool:
+        """Run the work for one term, and resign; return True if the work is done."""
+        leadership = AsyncLeadership(contender, self._cancellation)
+        try:
+            await AsyncFlow.call_stoppable(work, leadership, leadership.on_lost)
+            return not (leadership.lost or await contender.was_lost())
+        except Exception as error:
+            is_refusal = _consists_of(error, _is_refusal_or_outage)
+            if is_refusal and (leadership.lost or await contender.was_lost()):
+                return False
+            raise
+        finally:
+            # A write whose outcome is unknown must not land in our next term.
+            await leadership._release(raises=False)
+
+    def _is_over(self) -> bool:
+        return self._cancellation.is_set or self._store._connection.is_closed
+
+    def _can_outlast(self, error: Exception) -> bool:
+        if self._store._connection.is_closed:
+            return _consists_of(error, lambda part: isinstance(part, RevstoreError))
+        if isinstance(error, CampaignCanceledError):
+            return self._cancellation.is_set
+        return _consists_of(error, is_outage) and not self._store._connection.forked
+
+    async def campaign(
+        self, value: str | bytes, timeout_s: float | None = None
+    ) -> bool:
+        """Wait to become the leader; return False on timeout.
+
+        Raises CampaignCanceledError after ``cancel``.
+        """
+        return await self._acquire(value, deadline_after(timeout_s))
+
+    @overload
+    async def lead(
+        self, value: str | bytes, timeout_s: None = None
+    ) -> AsyncLeadership: ...
+    @overload
+    async def lead(
+        self, value: str | bytes, timeout_s: float
+    ) -> AsyncLeadership | None: ...
+    async def lead(
+        self, value: str | bytes, timeout_s: float | None = None
+    ) -> AsyncLeadership | None:
+        """Like ``campaign``, but return a handle as ``take`` does; None on timeout."""
+        contender = await self._win(value, deadline_after(timeout_s))
+        if contender is None:
+            return None
+        return AsyncLeadership(contender, self._cancellation)
+
+    async def proclaim(self, value: str | bytes) -> None:
+        """Change the value with which this thread or task leads.
+
+        Raises:
+            LockLostError: it leads no longer.
+            UsageError: it has not won with ``campaign``; a handle has this method too.
+        """
+        await self._own_contender().publish(value)
+
+    def cancel(self) -> None:
+        """Withdraw this candidate for good; safe in any thread or signal handler.
+
+        Within about half a second, campaigns raise CampaignCanceledError, and ``run``
+        and ``observe`` end. A handle is ``lost``, but leads until it is released.
+        """
+        self._cancellation.set()
+
+    async def leader(self) -> KeyValue | None:
+        """Return the leader's pair; its ``create_revision`` is the fencing token."""
+        return find_leader(await read_keys(self._store, self._prefix))
+
+    def observe(
+        self, timeout_s: float | None = None
+    ) -> AsyncGenerator[KeyValue | None, None]:
+        """Yield what ``leader`` returns, now and whenever it changes.
+
+        It outlasts outages, compactions and restores, which can hide short terms. It
+        ends after ``cancel``, once the store is closed, or after ``timeout_s`` without
+        a change.
+        """
+        observer = AsyncObserver(self._store, self._prefix, self._is_over, timeout_s)
+        return observer.leaders()
+
+
+def _is_refusal_or_outage(error: BaseException) -> bool:
+    return isinstance(error, GuardFailedError | LockLostError) or is_outage(error)
+
+
+def _consists_of(error: BaseException, test: Callable[[BaseException], bool]) -> bool:
+    """Apply a test to an error, or to all that a task group has collected."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(_consists_of(part, test) for part in error.exceptions)
+    return test(error)
