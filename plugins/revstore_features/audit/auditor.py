@@ -120,11 +120,11 @@ class Auditor(Component):
 
     def _observer(self, path: str, metadata: Mapping[str, str]) -> OnWrite:
         # The user is looked up now, because the token may be gone by the response.
-        user = self._replica.auth.peek_user(metadata)
+        caller = self._replica.auth.peek(metadata)
         certificate = certificate_name(metadata)
 
         def on_write(address: str, request: bytes, response: bytes | None) -> None:
-            origin = Origin(user, address, certificate)
+            origin = Origin(caller, address, certificate)
             steps = self._log_write(origin, path, request, response)
             self._begin(steps, len(request) + len(response or b""))
 
@@ -164,7 +164,7 @@ class Auditor(Component):
         origin = Origin()
         if call := revocation.call:
             origin = Origin(
-                revocation.user, call.peer(), certificate_name(call.metadata())
+                revocation.caller, call.peer(), certificate_name(call.metadata())
             )
         common = origin.fields(datetime.now(UTC), revision)
         op = "revoke" if call else "expire"

@@ -12,6 +12,7 @@ from revstore.cli.output import bytes_fields
 from revstore.proto import rpc_pb2
 from revstore.proto.opaque import make_opaque
 from revstore_member.state.apply.requests import parse_txn
+from revstore_member.state.auth.info import AuthInfo
 
 Fields = dict[str, Any]
 
@@ -29,13 +30,16 @@ _TxnResult: Any = make_opaque(
 class Origin(msgspec.Struct, frozen=True, gc=False):
     """Who made a change, and from where."""
 
-    user: str = ""
+    caller: AuthInfo | None = None
     address: str = ""
     certificate: str = ""
 
     def fields(self, time: datetime, revision: int | None) -> Fields:
         """Return what all lines of a write share; None stands for an unknown outcome."""
-        fields: Fields = {"time": time, "user": self.user, "remote": self.address}
+        user = self.caller.username if self.caller else ""
+        fields: Fields = {"time": time, "user": user, "remote": self.address}
+        if self.caller and self.caller.outside:
+            fields["identity"] = self.caller.outside.identity
         if self.certificate:
             fields["certificate"] = self.certificate
         if revision is None:

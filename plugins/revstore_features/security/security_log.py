@@ -4,8 +4,8 @@ Invariants:
 
 1. No line has a password, a hash or a token. A name that belongs to no user may be a
    password in the wrong field, so it is left out too.
-2. Every change, operation and download that succeeds gets its own line, before the
-   client gets its response.
+2. Every change, operation, download and outside login that succeeds gets its own line,
+   before the client gets its response.
 3. Failures take a bounded number of lines (``repeats``).
 4. Only those and logins pass a proxy. Other calls cost nothing unless they fail.
 """
@@ -41,10 +41,11 @@ from revstore_features.security.changes import (
 from revstore_features.security.repeats import RepeatedWarnings
 from revstore_member.api.auth import SERVICE
 from revstore_member.api.messages import message_types
-from revstore_member.replica.components import Component
+from revstore_member.replica.components import Component, OutsideAttempt
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show, show_name
 from revstore_member.state.auth.denial import DenialError
+from revstore_member.state.auth.info import AuthInfo
 from revstore_member.state.auth.store import CERTIFICATE_NAME
 from revstore_member.state.requests import parse
 
@@ -67,6 +68,7 @@ class SecurityLog(Component):
         self._in_doubt = RepeatedWarnings()
         """Separate, so that a flood of refusals cannot hide what may be a change."""
         replica.events.call_failed.add(self._on_call_failed)
+        replica.events.outside_login_finished.add(self._on_outside_login)
 
     def wrap(self, method: Method) -> Method:
         if method.path == SNAPSHOT and method.stream is not None:
@@ -96,34 +98,41 @@ class SecurityLog(Component):
 
         name = _method_name(path)
 
-        def report(user: str, outcome: bytes | ApiError) -> None:
+        def report(caller: AuthInfo | None, outcome: bytes | ApiError) -> None:
             try:
                 request: Any = parse(message_types(path)[0].FromString, data)
             except ApiError:
                 return  # The service has rejected it for the same reason.
             error = outcome if isinstance(outcome, ApiError) else None
             if path in OPERATIONS:
-                self._log_operation(call, user, path, request, outcome)
+                self._log_operation(call, caller, path, request, outcome)
             elif name == LOGIN:
                 self._log_login(call, request.name, error)
             else:
-                self._log_change(call, user, name, request, error)
+                self._log_change(call, caller, name, request, error)
 
         serve(ObservedCall(call, self._auth, report), data)
 
     def _open_download(self, serve: StreamFunction, stream: Stream) -> StreamHandler:
         from revstore_features.security.proxies import ObservedDownload
 
-        def report(user: str, outcome: bytes | ApiError) -> None:
+        def report(caller: AuthInfo | None, outcome: bytes | ApiError) -> None:
             if isinstance(outcome, bytes):  # ``call_failed`` reports a refusal.
-                LOG.info(DOWNLOAD, remote=_remote(stream), **_caller(stream, user))
+                LOG.info(
+                    DOWNLOAD, remote=_remote(stream), **_caller_fields(stream, caller)
+                )
 
         return serve(ObservedDownload(stream, self._auth, report))
 
     def _log_operation(
-        self, call: Call, user: str, path: str, request: Any, outcome: bytes | ApiError
+        self,
+        call: Call,
+        caller: AuthInfo | None,
+        path: str,
+        request: Any,
+        outcome: bytes | ApiError,
     ) -> None:
-        method, fields = _method_name(path), _caller(call, user)
+        method, fields = _method_name(path), _caller_fields(call, caller)
         if isinstance(outcome, bytes):
             fields |= operation_fields(method, request, outcome)
             LOG.info(OPERATIONS[path], remote=_remote(call), **fields)
@@ -139,14 +148,33 @@ class SecurityLog(Component):
     def _log_login(self, call: Call, name: str, error: ApiError | None) -> None:
         if error is None or error == errors.AUTH_NOT_ENABLED or error.code in _IN_DOUBT:
             return
-        fields = _caller(call, self._if_known(name))
+        fields = _caller_fields(call, None)
+        fields["user"] = show_name(self._if_known(name))
         fields["error"] = show_name(error.message)
         self._refused.add("failed login", _remote(call), fields)
 
+    def _on_outside_login(self, attempt: OutsideAttempt) -> None:
+        call, login, problem = attempt
+        if login is None:
+            fields = {"error": show_name(problem)}
+            self._refused.add("the authenticator has failed", _remote(call), fields)
+            return
+        fields = _caller_fields(call, AuthInfo(login.user, 0, login))
+        if problem:
+            fields["error"] = problem
+            self._refused.add("refused an outside identity", _remote(call), fields)
+        else:
+            LOG.info("outside login", remote=_remote(call), **fields)
+
     def _log_change(
-        self, call: Call, user: str, method: str, request: Any, error: ApiError | None
+        self,
+        call: Call,
+        caller: AuthInfo | None,
+        method: str,
+        request: Any,
+        error: ApiError | None,
     ) -> None:
-        change, fields = CHANGES[method], _caller(call, user)
+        change, fields = CHANGES[method], _caller_fields(call, caller)
         is_refused = error is not None and error.code not in _IN_DOUBT
         if change.user_field:
             name = getattr(request, change.user_field)
@@ -169,13 +197,14 @@ class SecurityLog(Component):
         if error not in _REFUSALS or path in _OBSERVED:
             return
         is_invalid = error == errors.INVALID_AUTH_TOKEN
-        user = "" if is_invalid else self._auth.peek_user(call.metadata())
+        caller = None if is_invalid else self._auth.peek(call.metadata())
+        fields = _caller_fields(call, caller)
         keys = {}
         if isinstance(error, DenialError):
-            user = error.user or user
+            if error.user:
+                fields["user"] = show_name(error.user)
             named = {"key": error.key, "range-end": error.range_end}
             keys = {field: show(key) for field, key in named.items() if key}
-        fields = _caller(call, user)
         fields |= {"method": _method_name(path), "error": error.message}
         self._refused.add("refused a call", _remote(call), fields, keys)
 
@@ -183,8 +212,10 @@ class SecurityLog(Component):
         return name if name in self._auth.state.users else UNKNOWN_USER
 
 
-def _caller(call: Call, user: str) -> dict[str, str]:
-    fields = {"user": show_name(user)}
+def _caller_fields(call: Call, caller: AuthInfo | None) -> dict[str, str]:
+    fields = {"user": show_name(caller.username if caller else "")}
+    if caller and caller.outside:
+        fields["identity"] = show_name(caller.outside.identity)
     metadata = call.metadata()
     if common_name := metadata.get(CERTIFICATE_NAME) or metadata.get(HTTP_CLIENT_NAME):
         fields["certificate"] = show_name(common_name)

@@ -63,9 +63,15 @@ PASSWORD_EMPTY = ApiError(
 )
 
 PasswordRequest = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+LogInOutside = Callable[[RequestContext, Source, str, str], None]
+"""Serves a login, given its name and password, through an authenticator."""
 
 
-def methods(replica: Replica, run_hash: RunHash | None = None) -> list[Method]:
+def methods(
+    replica: Replica,
+    run_hash: RunHash | None = None,
+    log_in_outside: LogInOutside | None = None,
+) -> list[Method]:
     hashes = HashQueue(run_hash or replica.run_in_thread)
     return unary_methods(
         replica,
@@ -73,7 +79,7 @@ def methods(replica: Replica, run_hash: RunHash | None = None) -> list[Method]:
         AuthEnable=partial(_write, Tag.AUTH_ENABLE),
         AuthDisable=partial(_write, Tag.AUTH_DISABLE),
         AuthStatus=partial(_read, AUTH_STATUS),
-        Authenticate=partial(_authenticate, hashes),
+        Authenticate=partial(_authenticate, hashes, log_in_outside),
         UserAdd=partial(_set_password, hashes, Tag.AUTH_USER_ADD),
         UserGet=partial(_read, Tag.AUTH_USER_GET),
         UserList=partial(_read, Tag.AUTH_USER_LIST),
@@ -103,12 +109,19 @@ def _read(tag: int, context: RequestContext, request: Message) -> None:
 
 
 def _write(tag: int, context: RequestContext, request: Message) -> None:
-    _when_identified(context, partial(context.propose, tag, request))
+    _when_identified(context, tag, request, partial(context.propose, tag, request))
 
 
 def _when_identified(
-    context: RequestContext, propose: Callable[[AuthInfo | None], None]
+    context: RequestContext,
+    tag: int,
+    request: Message,
+    propose: Callable[[AuthInfo | None], None],
 ) -> None:
+    def proceed(info: AuthInfo | None) -> None:
+        context.replica.auth.check_early(info, tag, request)
+        propose(info)
+
     try:
         info = context.identify()
     except ApiError as error:
@@ -116,9 +129,9 @@ def _when_identified(
         if error != errors.INVALID_AUTH_TOKEN or not (token and looks_simple(token)):
             raise
         # This member may not have applied the token's login entry yet.
-        context.replica.read(context.then(lambda: propose(context.identify())))
+        context.replica.read(context.then(lambda: proceed(context.identify())))
     else:
-        propose(info)
+        proceed(info)
 
 
 def _grant_permission(
@@ -149,7 +162,7 @@ def _grant_permission(
         tag = Tag.AUTH_ROLE_REVOKE_PERMISSION
         replica.propose(tag, wire.encode(revocation), revocation, done, info)
 
-    _when_identified(context, grant)
+    _when_identified(context, Tag.AUTH_ROLE_GRANT_PERMISSION, request, grant)
 
 
 def _set_password(
@@ -199,12 +212,22 @@ def _set_password(
 
 
 def _authenticate(
-    hashes: HashQueue, context: RequestContext, request: rpc_pb2.AuthenticateRequest
+    hashes: HashQueue,
+    log_in_outside: LogInOutside | None,
+    context: RequestContext,
+    request: rpc_pb2.AuthenticateRequest,
 ) -> None:
     replica, call = context.replica, context.call
     name, password = request.name, request.password
     source = Source(_host(call), name, passwords.group_of(name, password))
     attempts = 0
+
+    def begin() -> None:
+        auth = replica.auth
+        if log_in_outside and auth.enabled and not auth.has_password(name):
+            log_in_outside(context, source, name, password)
+        else:
+            attempt()
 
     def attempt(verified_hash: bytes | None = None) -> None:
         nonlocal attempts
@@ -245,7 +268,7 @@ def _authenticate(
         )
         replica.propose(Tag.AUTHENTICATE, login.SerializeToString(), login, done)
 
-    replica.read(context.then(attempt))
+    replica.read(context.then(begin))
 
 
 def _host(call: Call) -> str:

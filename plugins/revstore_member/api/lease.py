@@ -88,12 +88,12 @@ def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> Non
     # The lease's keys are checked when the entry is applied, but it may have none.
     info = context.require_user()
     replica, call = context.replica, context.call
+    replica.auth.check_early(info, Tag.LEASE_REVOKE, request)
     reply = reply_callback(replica, call)
     finished = replica.events.revocation_finished
 
     def report(result: ApplyResult | ApiError) -> None:
-        user = info.username if info else ""
-        finished.notify(Revocation(request.ID, result, call, user))
+        finished.notify(Revocation(request.ID, result, call, info))
         reply(result)
 
     done = report if finished else reply

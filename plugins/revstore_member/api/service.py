@@ -78,10 +78,12 @@ def build_table(
     *,
     reflect: bool = False,
     run_hash: RunHash | None = None,
+    log_in_outside: auth.LogInOutside | None = None,
 ) -> Services:
     """Build a member's service table, optionally with gRPC server reflection.
 
     ``run_hash`` runs password hashing; the default is the replica's worker thread.
+    ``log_in_outside`` gets the logins of names that have no password here.
 
     Raises:
         PluginError: a path is registered twice.
@@ -91,7 +93,7 @@ def build_table(
     methods = kv.methods(replica, table.range_durations)
     methods += [method for service in SERVICES for method in service.methods(replica)]
     methods += watch.methods(replica)
-    methods += auth.methods(replica, run_hash)
+    methods += auth.methods(replica, run_hash, log_in_outside)
     table.add(methods)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     on_failure = replica.events.call_failed.notify

@@ -12,7 +12,7 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Stream
 from revstore_member.replica.replica import Replica
-from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.info import AuthInfo, OutsideLogin
 from revstore_member.state.auth.permissions import UserPermissions
 
 LOGIN_REQUIRED = ApiError(errors.Code.UNAVAILABLE, errors.USER_EMPTY.message)
@@ -26,12 +26,13 @@ Check = Callable[[AuthInfo | None], None]
 class StreamAccess:
     """Remembers who has opened a stream."""
 
-    __slots__ = ("_began_unchecked", "_replica", "_stream", "_user")
+    __slots__ = ("_began_unchecked", "_outside", "_replica", "_stream", "_user")
 
     def __init__(self, replica: Replica, stream: Stream) -> None:
         self._replica = replica
         self._stream = stream
         self._user = ""
+        self._outside: OutsideLogin | None = None
         self._began_unchecked = not replica.auth.enabled
 
     @property
@@ -54,6 +55,7 @@ class StreamAccess:
         info = self._replica.authenticate(self._stream.metadata())
         if info is not None:
             self._user = info.username
+            self._outside = info.outside
         return info
 
     def recheck(self, check: Check) -> None:
@@ -65,6 +67,8 @@ class StreamAccess:
         auth = self._replica.auth
         if not auth.enabled:
             return
+        if self._outside and auth.outside_refusal(self._outside):
+            raise errors.PERMISSION_DENIED.fresh()
         if self._user:
             check(AuthInfo(self._user, auth.revision))
         elif self._began_unchecked:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from revstore.proto.rpc_pb2 import AlarmRequest
     from revstore.types import ApplyResult
     from revstore_member.replica.peers.identity_status import IdentityStatus
+    from revstore_member.state.auth.info import AuthInfo, OutsideLogin
 
 
 class Component:
@@ -119,7 +120,17 @@ class Revocation(NamedTuple):
     """Its revision is 0 if the lease had no keys."""
     call: Call | None = None
     """None if the lease has expired."""
-    user: str = ""
+    caller: AuthInfo | None = None
+
+
+class OutsideAttempt(NamedTuple):
+    """The outcome of a login through an authenticator, unless its password was wrong."""
+
+    call: Call
+    login: OutsideLogin | None
+    """None if the authenticator has failed."""
+    problem: str
+    """Empty if the caller has got a token."""
 
 
 class Events:
@@ -151,5 +162,7 @@ class Events:
         """A component's ``intercept`` would now return something else."""
         self.revocation_finished: Observers[[Revocation]] = Observers()
         """A revocation that this member has proposed was applied, or has failed."""
+        self.outside_login_finished: Observers[[OutsideAttempt]] = Observers()
+        """An authenticator has failed, or has returned an identity."""
         self.failed: Observers[[]] = Observers()
         """``Replica.failure`` has just been set."""

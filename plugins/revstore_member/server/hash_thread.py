@@ -11,6 +11,6 @@ from revstore_member.state.auth.hash_queue import OnResult, Work
 
 
 def run_hash(work: Work, done: OnResult) -> None:
-    """Run one job of a ``HashQueue``, which submits them one at a time."""
+    """Run one job of a ``HashQueue``, which limits their number, on a new thread."""
     future = asyncio.wrap_future(run_detached(work, "hash"))
     future.add_done_callback(lambda _: done(future.exception() or future.result()))

@@ -22,7 +22,7 @@ def verifies_peers(peers: PeerSettings) -> bool:
 def security_warnings(
     config: ServerConfig, peers: PeerSettings | None, auth_enabled: bool
 ) -> Iterator[str]:
-    """Yield warnings about a running member's data directory and peer port."""
+    """Yield warnings about a running member's data directory, logins and peer port."""
     for name in ("data-dir", "wal-dir"):
         path = config.get(name)
         mode = Path(path).stat().st_mode if path else 0
@@ -34,6 +34,11 @@ def security_warnings(
                 '"drwx------" to prevent possible unprivileged access to the data. '
                 f"Run: chmod 700 {path}"
             )
+    if config.authenticator and not auth_enabled:
+        yield (
+            "authenticator is set, but authentication is disabled: no client needs a "
+            "password until you run 'revstore ctl auth enable'"
+        )
     if peers is None or not auth_enabled or verifies_peers(peers):
         return
     if not all(map(has_tls, peers.urls)):

@@ -144,6 +144,11 @@ async def _serve_until(
     peers = peer_settings(
         config, plugins, settings.consensus.options, loaded.peer_transport_options
     )
+    outside_logins = None
+    if settings.authenticator is not None:
+        from revstore_member.server.authenticator import prepare_authenticator
+
+        outside_logins = prepare_authenticator(settings.authenticator, config, plugins)
     setup = Setup(settings, plugins, peers, config.flags(), restore)
     repairs = Repairs(setup, listeners)
     damage = None
@@ -154,7 +159,10 @@ async def _serve_until(
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
             table = build_table(
-                node.replica, reflect=config.grpc_reflection, run_hash=run_hash
+                node.replica,
+                reflect=config.grpc_reflection,
+                run_hash=run_hash,
+                log_in_outside=outside_logins(node.replica) if outside_logins else None,
             )
             phase = Serving(node, table, repairs.repair.count)
             await _serve(phase, listeners, setup, stop)

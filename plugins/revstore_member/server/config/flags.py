@@ -69,6 +69,12 @@ class ServerConfig:
         "Authenticator plugin, which checks the passwords that revstore does not store.",
         Format.PLUGIN,
     )
+    authenticator_allow_root: bool = PLUGINS(
+        False, "Let the authenticator name users who have the role root."
+    )
+    authenticator_timeout: float = PLUGINS(
+        5.0, "Time limit for the authenticator to check one password.", low=0.001
+    )
     layer: tuple[str, ...] = PLUGINS(
         (),
         "Layer plugins, which change values on their way to the backend and the log.",

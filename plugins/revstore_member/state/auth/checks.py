@@ -214,6 +214,15 @@ class AuthChecks:
         # Only the proposer checks these. An automatic compaction names no user at all.
         return tag not in (Tag.LEASE_GRANT, Tag.COMPACTION)
 
+    def check_early(self, info: AuthInfo | None, tag: int, request: object) -> None:
+        """Check an outside login's request before it is proposed, if it must not be root.
+
+        Its entry names only the user, who may have been granted root by the time that
+        it is applied. Checks for root accept a stale identity, and would let it pass.
+        """
+        if info is not None and info.outside and not info.outside.may_be_root:
+            self.check_call(info, tag, request)
+
     def check_call(self, info: AuthInfo | None, tag: int, request: object) -> None:
         """Check a client's request. Unknown tags require root."""
         if not self._state.enabled:

@@ -1,6 +1,7 @@
 """A bounded, fair queue that feeds hashing jobs to a thread one at a time.
 
-Hashing thus takes at most one core, no matter how many clients are logging in.
+Hashing thus takes at most one core, no matter how many clients are logging in. An
+authenticator's checks have a queue of their own, which runs several at once.
 
 Invariants:
 
@@ -17,6 +18,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 from revstore import errors
@@ -98,18 +100,18 @@ class _Turns:
 class HashQueue:
     """Runs hashing jobs; see the invariants above."""
 
-    def __init__(self, run_in_thread: RunHash) -> None:
+    def __init__(self, run_in_thread: RunHash, slots: int = 1) -> None:
         self._run_in_thread = run_in_thread
         self._trees = (_Turns(), _Turns())
         """The waiting jobs by user and by host; see ``HashJob.paths``."""
         self._turns = 0
-        self._running: HashJob | None = None
+        self._free_slots = slots
 
     def submit(self, job: HashJob) -> None:
         """Queue a job. If it is cancelled while it waits, it is skipped."""
         for tree, path in zip(self._trees, job.paths(), strict=True):
             tree.add(path, job.size)
-        if self._running is None:
+        if self._free_slots:
             self._run_next()
         while self._trees[0].size > WAITING_BYTES_MAX:
             candidates = [tree.most_crowded_job() for tree in self._trees]
@@ -127,27 +129,26 @@ class HashQueue:
             tree.remove(path, job.size)
 
     def _run_next(self) -> None:
-        self._running = None
         self._turns += 1
         tree = self._trees[self._turns % len(self._trees)]
         while tree.size:
             job = tree.take_turn()
             self._remove(job)
             if not job.is_cancelled():
-                self._running = job
-                self._run_in_thread(job.work, self._on_result)
+                self._free_slots -= 1
+                self._run_in_thread(job.work, partial(self._on_result, job))
                 return
 
-    def _on_result(self, result: Any) -> None:
-        assert self._running is not None
+    def _on_result(self, job: HashJob, result: Any) -> None:
         try:
-            self._running.done(_without_secrets(result))
+            job.done(_without_secrets(result))
         finally:
+            self._free_slots += 1
             self._run_next()
 
 
 def _without_secrets(result: object) -> object:
     """Replace an exception with an error that is safe to show the client."""
-    if isinstance(result, Exception):
+    if isinstance(result, Exception) and not isinstance(result, ApiError):
         return ApiError(errors.Code.INTERNAL, "revstore: password hashing failed")
     return result

@@ -1,8 +1,21 @@
-"""The identity attached to a request."""
+"""The identity attached to a request, and its log entry if an authenticator gave it."""
 
 from __future__ import annotations
 
 import msgspec
+
+from revstore import errors
+from revstore.proto import raft_internal_pb2
+
+
+class OutsideLogin(msgspec.Struct, frozen=True, gc=False):
+    """A login that an authenticator has accepted."""
+
+    user: str
+    identity: str
+    """The caller's name in the authenticator's service."""
+    may_be_root: bool
+    """The setting of the member that served the login, so that all judge it alike."""
 
 
 class AuthInfo(msgspec.Struct, frozen=True, gc=False):
@@ -10,3 +23,30 @@ class AuthInfo(msgspec.Struct, frozen=True, gc=False):
 
     username: str
     revision: int
+    outside: OutsideLogin | None = None
+    """Known from the token only, and never when an entry is applied."""
+
+
+class _OutsideEntry(msgspec.Struct, frozen=True):
+    login: OutsideLogin
+    token_prefix: str
+
+
+def encode_outside_login(
+    login: OutsideLogin, token_prefix: str
+) -> raft_internal_pb2.InternalAuthenticateRequest:
+    """Return the entry: an Authenticate request without a name (docs/design/auth.md)."""
+    # No log shows ``password``, whereas etcd logs the ``simple_token`` of this entry.
+    details = msgspec.json.encode(_OutsideEntry(login, token_prefix))
+    return raft_internal_pb2.InternalAuthenticateRequest(password=details.decode())
+
+
+def decode_outside_login(
+    request: raft_internal_pb2.InternalAuthenticateRequest,
+) -> tuple[OutsideLogin, str]:
+    """Return an entry's login and its token's prefix. Raises: AUTH_FAILED."""
+    try:
+        entry = msgspec.json.decode(request.password, type=_OutsideEntry)
+    except (msgspec.DecodeError, RecursionError):
+        raise errors.AUTH_FAILED.fresh() from None
+    return entry.login, entry.token_prefix

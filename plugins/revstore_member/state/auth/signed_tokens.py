@@ -21,7 +21,7 @@ from revstore.common.detached import read_file
 from revstore.common.durations import parse_seconds
 from revstore.common.extras import install_hint
 from revstore.errors import ApiError, ConfigError
-from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.info import AuthInfo, OutsideLogin
 from revstore_member.state.auth.tokens import TokenProvider
 
 jwt: Any = importlib.import_module("jwt")
@@ -51,6 +51,7 @@ class _Claims(msgspec.Struct):
     revision: float
     exp: float
     nbf: float = 0
+    revstore_outside: OutsideLogin | None = None
 
 
 class SignedTokens(TokenProvider):
@@ -74,11 +75,20 @@ class SignedTokens(TokenProvider):
         if self._ttl_s <= 0:  # Not an error, because etcd accepts it.
             LOG.warn("auth-token jwt: tokens will expire immediately", ttl=ttl)
 
-    def assign(self, username: str, prefix: str, index: int, revision: int) -> str:
+    def assign(
+        self,
+        username: str,
+        prefix: str,
+        index: int,
+        revision: int,
+        outside: OutsideLogin | None = None,
+    ) -> str:
         if self._sign_key is None:
             raise VERIFY_ONLY.fresh()
         expires = int(self._wall_now() + self._ttl_s)
         claims = {"username": username, "revision": revision, "exp": expires}
+        if outside is not None:
+            claims["revstore_outside"] = msgspec.to_builtins(outside)
         return str(jwt.encode(claims, self._sign_key, algorithm=self._method))
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
@@ -97,7 +107,7 @@ class SignedTokens(TokenProvider):
             return None
         if claims.revision < revision:
             raise errors.AUTH_OLD_REVISION.fresh()
-        return AuthInfo(claims.username, revision)
+        return AuthInfo(claims.username, revision, claims.revstore_outside)
 
 
 def _error(message: str) -> ConfigError:

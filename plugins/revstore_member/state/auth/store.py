@@ -24,7 +24,7 @@ from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.types import ApplyResult
 from revstore_member.state.auth import passwords, permissions, roles
 from revstore_member.state.auth.checks import AUTH_STATUS, AuthChecks
-from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.info import AuthInfo, OutsideLogin, decode_outside_login
 from revstore_member.state.auth.permissions import OPEN_END, ROOT
 from revstore_member.state.auth.state import AuthState
 from revstore_member.state.auth.token_kinds import make_tokens
@@ -120,6 +120,7 @@ class AuthStore(AuthChecks):
             user = self._state.users.get(name)
             if user is None or user.password != old_user.password:
                 self.tokens.invalidate_user(name)
+        self.tokens.invalidate_outside(self.outside_refusal)
         self._notify_observers()
 
     def set_legacy(self, is_legacy: bool) -> None:
@@ -150,18 +151,21 @@ class AuthStore(AuthChecks):
             raise errors.INVALID_AUTH_TOKEN.fresh()
         return info
 
-    def peek_user(self, metadata: Mapping[str, str]) -> str:
-        """Return the caller's name or "", without extending the life of its token."""
+    def peek(self, metadata: Mapping[str, str]) -> AuthInfo | None:
+        """Return the caller's identity, if any, without extending its token's life."""
         if not self._state.enabled:
-            return ""
+            return None
         token = get_token(metadata)
         if token is None:
-            info = self._certificate_user(metadata)
-        else:
-            try:
-                info = self.tokens.peek(token, self._state.revision)
-            except errors.ApiError:
-                return ""
+            return self._certificate_user(metadata)
+        try:
+            return self.tokens.peek(token, self._state.revision)
+        except errors.ApiError:
+            return None
+
+    def peek_user(self, metadata: Mapping[str, str]) -> str:
+        """Like ``peek``, for the caller's name or ""."""
+        info = self.peek(metadata)
         return info.username if info else ""
 
     def _certificate_user(self, metadata: Mapping[str, str]) -> AuthInfo | None:
@@ -181,6 +185,25 @@ class AuthStore(AuthChecks):
         if user.options.no_password:
             raise errors.NO_PASSWORD_USER.fresh()
         return PasswordCheck(user.password, self._state.revision)
+
+    def has_password(self, username: str) -> bool:
+        """Return whether this is a user whose password revstore checks itself."""
+        user = self._state.users.get(username)
+        return user is not None and not user.options.no_password
+
+    def outside_refusal(self, login: OutsideLogin) -> str:
+        """Return why an outside identity may not act as its user, and the way out."""
+        user = self._state.users.get(login.user)
+        if user is None:
+            return "there is no such user; add it with --no-password"
+        # Otherwise anyone who can create outside accounts could take over a local one.
+        if not user.options.no_password:
+            return "the user has a password; name one that was added with --no-password"
+        if ROOT in user.roles and not login.may_be_root:
+            return (
+                "the user has the role root; set authenticator-allow-root to allow it"
+            )
+        return ""
 
     def has_wider_permission(self, role: str, wanted: Permission) -> bool:
         """Return whether a role has other access to the same range. Raises: ApiError."""
@@ -221,10 +244,16 @@ class AuthStore(AuthChecks):
         self, request: raft_internal_pb2.InternalAuthenticateRequest
     ) -> ApplyResult:
         """Issue a token. The proposer has already verified the password."""
-        if self.password_check(request.name).hashed is None:
-            raise errors.AUTH_FAILED.fresh()
+        name, prefix, outside = request.name, request.simple_token, None
+        if self.password_check(name).hashed is None:
+            if name:
+                raise errors.AUTH_FAILED.fresh()
+            outside, prefix = decode_outside_login(request)
+            if self.outside_refusal(outside):
+                raise errors.AUTH_FAILED.fresh()
+            name = outside.user
         index, revision = self._state.store.applied_index, self._state.revision
-        token = self.tokens.assign(request.name, request.simple_token, index, revision)
+        token = self.tokens.assign(name, prefix, index, revision, outside)
         return _reply(rpc_pb2.AuthenticateResponse(token=token))
 
     def apply_user_add(self, request: rpc_pb2.AuthUserAddRequest) -> ApplyResult:
@@ -275,6 +304,9 @@ class AuthStore(AuthChecks):
         if request.role not in user.roles:
             self._set_roles(user, [*user.roles, request.role])
             self._state.bump()
+            if request.role == ROOT and user.options.no_password:
+                self.tokens.invalidate_outside(self.outside_refusal)
+                self._notify_observers()
         return DONE
 
     def apply_user_revoke_role(

@@ -10,14 +10,14 @@ import re
 import string
 from abc import ABC, abstractmethod
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from random import Random
 
 import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.ports import Clock
-from revstore_member.state.auth.info import AuthInfo
+from revstore_member.state.auth.info import AuthInfo, OutsideLogin
 
 TOKEN_LETTERS = 16
 TOKEN_TTL_S = 300.0
@@ -34,7 +34,14 @@ class TokenProvider(ABC):
         return ""
 
     @abstractmethod
-    def assign(self, username: str, prefix: str, index: int, revision: int) -> str:
+    def assign(
+        self,
+        username: str,
+        prefix: str,
+        index: int,
+        revision: int,
+        outside: OutsideLogin | None = None,
+    ) -> str:
         """Issue a token. Raises ApiError if this member cannot sign tokens."""
 
     @abstractmethod
@@ -52,6 +59,11 @@ class TokenProvider(ABC):
     def invalidate_user(self, username: str) -> None:  # noqa: B027 - optional
         """Invalidate a user's tokens."""
 
+    def invalidate_outside(  # noqa: B027 - optional
+        self, is_refused: Callable[[OutsideLogin], object]
+    ) -> None:
+        """Invalidate the tokens of the outside logins that would now be refused."""
+
     def clear(self) -> None:  # noqa: B027 - optional
         """Invalidate all tokens."""
 
@@ -59,6 +71,7 @@ class TokenProvider(ABC):
 class _Token(msgspec.Struct):
     username: str
     deadline: float
+    outside: OutsideLogin | None
 
 
 class SimpleTokens(TokenProvider):
@@ -83,11 +96,18 @@ class SimpleTokens(TokenProvider):
     def make_prefix(self) -> str:
         return "".join(self._random.choices(string.ascii_letters, k=TOKEN_LETTERS))
 
-    def assign(self, username: str, prefix: str, index: int, revision: int) -> str:
+    def assign(
+        self,
+        username: str,
+        prefix: str,
+        index: int,
+        revision: int,
+        outside: OutsideLogin | None = None,
+    ) -> str:
         token = f"{prefix}.{index}"
         now = self._clock.now()
         self._drop_expired(now)
-        self._tokens[token] = _Token(username, now + self._ttl_s)
+        self._tokens[token] = _Token(username, now + self._ttl_s, outside)
         self._tokens.move_to_end(token)
         if len(self._tokens) > TOKENS_MAX:
             self._tokens.popitem(last=False)
@@ -99,15 +119,17 @@ class SimpleTokens(TokenProvider):
         if entry is None or entry.deadline <= now:
             self._drop_expired(now)
             return None
-        entry.deadline = now + self._ttl_s
-        self._tokens.move_to_end(token)
-        return AuthInfo(entry.username, revision)
+        # Only a new login can show that an outside account has been closed.
+        if entry.outside is None:
+            entry.deadline = now + self._ttl_s
+            self._tokens.move_to_end(token)
+        return AuthInfo(entry.username, revision, entry.outside)
 
     def peek(self, token: str, revision: int) -> AuthInfo | None:
         entry = self._tokens.get(token)
         if entry is None or entry.deadline <= self._clock.now():
             return None
-        return AuthInfo(entry.username, revision)
+        return AuthInfo(entry.username, revision, entry.outside)
 
     def _drop_expired(self, now: float) -> None:
         tokens = self._tokens
@@ -117,6 +139,11 @@ class SimpleTokens(TokenProvider):
     def invalidate_user(self, username: str) -> None:
         for token in [t for t, e in self._tokens.items() if e.username == username]:
             del self._tokens[token]
+
+    def invalidate_outside(self, is_refused: Callable[[OutsideLogin], object]) -> None:
+        for token, entry in list(self._tokens.items()):
+            if entry.outside is not None and is_refused(entry.outside):
+                del self._tokens[token]
 
     def clear(self) -> None:
         self._tokens.clear()
