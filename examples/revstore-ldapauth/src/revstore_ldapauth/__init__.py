@@ -1,0 +1,1 @@
+"""A revstore authenticator that checks passwords in an LDAP directory."""
