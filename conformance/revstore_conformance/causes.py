@@ -3,6 +3,13 @@
 from __future__ import annotations
 
 CAUSES = {
+    "A-01": "wrong options or test account, or a field of the identity that is not a str",
+    "A-02": "a cache by name alone, or a comparison of only a part of the password",
+    "A-03": "text pasted into a filter, a query or a URL without escaping",
+    "A-04": "one connection, or an attribute, that all calls share",
+    "A-05": "a connection in the factory, or an OSError that is not made an Unavailable",
+    "A-06": "a connection without a timeout",
+    "A-07": "a request, or a driver's error, that is logged whole",
     "B-01": "a transaction per keyspace instead of one for the whole batch",
     "B-02": "range deletes applied after the puts, or a batch sorted by key",
     "B-03": "keys compared as text or signed bytes, truncated to the engine's limit, "

@@ -13,6 +13,7 @@ from pathlib import Path
 from types import ModuleType
 
 from revstore.interfaces import (
+    authenticator,
     backend,
     channel,
     consensus,
@@ -33,6 +34,7 @@ _SECTIONS = {
     ),
     "Channel": (channel, ["Channel", "ChannelStream"]),
     "Peers": (peers, ["PeerTransport", "Peers", "OutgoingStream", "IncomingStream"]),
+    "Authenticator": (authenticator, ["Authenticator"]),
 }
 
 _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)

@@ -27,7 +27,9 @@ class AuthenticatorHarness(PluginUnderTest):
         """Return the test account. Raises: NotRun."""
         name, _, password = os.environ.get(VARIABLE, "").partition(":")
         if not name or not password:
-            raise NotRun(f"set {VARIABLE}=NAME:PASSWORD to a test account that it accepts")
+            raise NotRun(
+                f"set {VARIABLE}=NAME:PASSWORD to a test account that it accepts"
+            )
         return Account(name, password)
 
     def make(self) -> Authenticator:

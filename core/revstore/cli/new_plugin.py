@@ -15,6 +15,7 @@ EXAMPLES = {
     "transport": "aiotcp",
     "consensus": "single",
     "external-log": "sharedfile",
+    "authenticator": "ldapauth",
 }
 """The example that ``plugins new`` copies for each kind of plugin."""
 

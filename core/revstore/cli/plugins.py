@@ -111,7 +111,10 @@ def new(kind: str, name: str, revstore_source: str | None) -> None:
     click.echo(f"created {folder}; try it:")
     click.echo(f"  cd {folder}")
     click.echo("  pip install -e '.[test]'")
-    click.echo(f"  revstore conformance run {name} --quick")
+    if kind == "authenticator":
+        click.echo("  pytest")  # The checks need a directory, which the tests start.
+    else:
+        click.echo(f"  revstore conformance run {name} --quick")
     if revstore_source is None:
         output.warn(
             "the project's CI fails until you name a source of revstore in the 'test' "

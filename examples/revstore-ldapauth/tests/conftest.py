@@ -67,6 +67,9 @@ def running_slapd(folder, urls, settings="", entries=""):
 def directory(request, tmp_path_factory):
     """Serve the test module's ``URL``, and tell the checks alice's password."""
     folder = tmp_path_factory.mktemp("slapd")
-    with running_slapd(folder, [request.module.URL]), pytest.MonkeyPatch.context() as patch:
+    with (
+        running_slapd(folder, [request.module.URL]),
+        pytest.MonkeyPatch.context() as patch,
+    ):
         patch.setenv("CONFORMANCE_LOGIN", "alice:her-password")
         yield

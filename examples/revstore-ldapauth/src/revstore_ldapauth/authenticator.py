@@ -34,7 +34,9 @@ class VerifiedTls(ldap3.Tls):  # type: ignore[misc]  # ldap3 has no types
 class LdapAuthenticator(Authenticator):
     def __init__(self, options: Options) -> None:
         if not options.url.startswith(("ldap://", "ldaps://")) or not options.base_dn:
-            raise ConfigError("ldapauth needs the options url (ldaps://HOST) and base_dn")
+            raise ConfigError(
+                "ldapauth needs the options url (ldaps://HOST) and base_dn"
+            )
         if "{name}" not in options.filter:
             raise ConfigError("ldapauth needs {name} in its filter, as in (uid={name})")
         if bool(options.search_dn) != bool(options.search_password):
@@ -44,7 +46,9 @@ class LdapAuthenticator(Authenticator):
             self._tls = VerifiedTls(options.ca_file)
             self._make_connection()  # This checks the URL, and does not connect.
         except (LDAPException, OSError) as error:
-            raise ConfigError(f"ldapauth has a wrong url or ca_file: {error}") from error
+            raise ConfigError(
+                f"ldapauth has a wrong url or ca_file: {error}"
+            ) from error
 
     def authenticate(self, name: str, password: str) -> Identity | None:
         connection = self._make_connection()

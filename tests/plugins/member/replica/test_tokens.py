@@ -7,6 +7,8 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore_member.api import gate
+from revstore_member.state.auth.info import OutsideLogin, encode_outside_login
+from revstore_member.state.requests import Tag
 from tests.support.members.virtual_cluster import (
     MakeCluster,
     VirtualCluster,
@@ -118,3 +120,34 @@ def test_lagging_member_waits_for_auth_enable(make_cluster: MakeCluster) -> None
     assert call.outcome is None
     cluster.stop_dropping()
     assert isinstance(cluster.wait(call), bytes)
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+def test_outside_token_ends_everywhere_when_its_user_gets_root(
+    make_cluster: MakeCluster, by_snapshot: bool
+) -> None:
+    """It works on members without an authenticator, until they learn of the grant."""
+    cluster = make_cluster(bcrypt_cost=4, snapshot_count=5, catchup_entries=0)
+    leader = cluster["a"]
+    add = r.AuthUserAddRequest(name="ann", options={"no_password": True})
+    leader.request("Auth/UserAdd", add)
+    enable_auth(leader)
+    root = log_in(cluster, "a")
+    entry = encode_outside_login(OutsideLogin("ann", "uid=ann", False), "a" * 16)
+    results = leader.propose(Tag.AUTHENTICATE, entry)
+    cluster.advance(0.2)
+    ann = {"token": r.AuthenticateResponse.FromString(results[0].body).token}
+    assert [m.replica.auth.peek_user(ann) for m in cluster.up] == ["ann"] * 3
+    state = cluster["c"].replica.auth.state
+    cluster.drop_raft_messages_to("c")
+    grant = r.AuthUserGrantRoleRequest(user="ann", role="root")
+    cluster.wait(leader.call("Auth/UserGrantRole", grant, root))
+    for _ in range(20 * by_snapshot):
+        cluster.wait(leader.call("KV/Put", r.PutRequest(key=b"k"), root))
+        cluster.advance(0.1)
+    cluster.stop_dropping()
+    cluster.until(
+        lambda: cluster["c"].replica.auth.revision == leader.replica.auth.revision
+    )
+    assert (cluster["c"].replica.auth.state is not state) == by_snapshot
+    assert [m.replica.auth.peek_user(ann) for m in cluster.up] == [""] * 3
