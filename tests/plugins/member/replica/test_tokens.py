@@ -7,6 +7,7 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore_member.api import gate
+from revstore_member.replica.settings import PluginChoice
 from revstore_member.state.auth.info import OutsideLogin, encode_outside_login
 from revstore_member.state.requests import Tag
 from tests.support.members.virtual_cluster import (
@@ -127,7 +128,10 @@ def test_outside_token_ends_everywhere_when_its_user_gets_root(
     make_cluster: MakeCluster, by_snapshot: bool
 ) -> None:
     """It works on members without an authenticator, until they learn of the grant."""
-    cluster = make_cluster(bcrypt_cost=4, snapshot_count=5, catchup_entries=0)
+    wal = PluginChoice("segment", {"segment_bytes": 4096, "unsafe_no_fsync": True})
+    cluster = make_cluster(
+        bcrypt_cost=4, snapshot_count=5, catchup_entries=0, backend="lmdb", wal=wal
+    )
     leader = cluster["a"]
     add = r.AuthUserAddRequest(name="ann", options={"no_password": True})
     leader.request("Auth/UserAdd", add)
@@ -139,13 +143,13 @@ def test_outside_token_ends_everywhere_when_its_user_gets_root(
     ann = {"token": r.AuthenticateResponse.FromString(results[0].body).token}
     assert [m.replica.auth.peek_user(ann) for m in cluster.up] == ["ann"] * 3
     state = cluster["c"].replica.auth.state
-    cluster.drop_raft_messages_to("c")
+    cluster.partition("c")
     grant = r.AuthUserGrantRoleRequest(user="ann", role="root")
     cluster.wait(leader.call("Auth/UserGrantRole", grant, root))
     for _ in range(20 * by_snapshot):
         cluster.wait(leader.call("KV/Put", r.PutRequest(key=b"k"), root))
-        cluster.advance(0.1)
-    cluster.stop_dropping()
+        cluster.advance(0.2)
+    cluster.heal()
     cluster.until(
         lambda: cluster["c"].replica.auth.revision == leader.replica.auth.revision
     )

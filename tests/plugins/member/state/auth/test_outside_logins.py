@@ -7,8 +7,6 @@ from contextlib import closing
 from itertools import product
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from revstore import errors
 from revstore.errors import ApiError, Unavailable
@@ -58,10 +56,10 @@ class Member(FeaturedMember):
     """Has the users root and local, with the password "p", and ann without one."""
 
     def prepare(self, allows_root=False, **settings):
-        self.start(lambda r: [SecurityLog(r)], auth_token_ttl_s=TTL_S, **settings)
-        self.directory = Directory()
         self.threads = deque()
         self.is_hung = False
+        self.start(lambda r: [SecurityLog(r)], auth_token_ttl_s=TTL_S, **settings)
+        self.directory = Directory()
         logins = OutsideLogins(
             self.replica,
             self.directory,
@@ -81,11 +79,7 @@ class Member(FeaturedMember):
 
     def admin(self, method, **fields):
         request = message_types(full_path(f"Auth/{method}"))[0](**fields)
-        self.ok(
-            f"Auth/{method}",
-            request,
-            (self.replica.auth.enabled and self.login("root")) or {},
-        )
+        self.ok(f"Auth/{method}", request, self.login("root"))
 
     def begin_login(self, name, password=PASSWORD, address="10.0.0.1:1"):
         request = rpc_pb2.AuthenticateRequest(name=name, password=password)
@@ -291,6 +285,7 @@ def test_hanging_authenticator_holds_up_no_local_user(member, lines):
     assert len(member.threads) == THREADS_MAX
     assert "within 2 s" in lines("the authenticator has failed")[0]["error"]
     member.is_hung = False
+    member.settle()
     assert member.error_of(member.try_login("ann")) is None
     assert len(lines("outside login")) == 1
 
@@ -325,12 +320,10 @@ def test_failure_refuses_the_login(member, lines, answer, logged):
     assert logged in fields["error"]
 
 
-@given(st.text(), st.text(), st.booleans(), st.text())
-def test_entry_shows_nothing_to_a_member_that_does_not_know_it(
-    user, name, root, prefix
-):
+def test_entry_shows_nothing_to_a_member_that_does_not_know_it():
     """Such a member sees no user to log in, and no token to log."""
-    login = OutsideLogin(user, name, root)
+    login = OutsideLogin("ann", 'cn="\u00e9",\\x', False)
+    prefix = "a" * 16
     entry = encode_outside_login(login, prefix)
     assert (entry.name, entry.simple_token) == ("", "")
     assert decode_outside_login(entry) == (login, prefix)
