@@ -128,7 +128,7 @@ def test_outside_token_ends_everywhere_when_its_user_gets_root(
     make_cluster: MakeCluster, by_snapshot: bool
 ) -> None:
     """It works on members without an authenticator, until they learn of the grant."""
-    wal = PluginChoice("segment", {"segment_bytes": 4096, "unsafe_no_fsync": True})
+    wal = PluginChoice("segment", {"segment_bytes": 512, "unsafe_no_fsync": True})
     cluster = make_cluster(
         bcrypt_cost=4, snapshot_count=5, catchup_entries=0, backend="lmdb", wal=wal
     )
