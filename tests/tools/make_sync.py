@@ -27,7 +27,7 @@ REPLACEMENTS = {
     r"\bCoroutine\[Any, Any, (\w+)\]": r"\1",
     r"(\b|(?<=Stop))Async(?=[A-Z])": "",
     r"\b__a(?=enter|exit|iter|next)": "__",
-    r"\banext\b": "next",
+    r"\ba(next|closing)\b": r"\1",
     r"\baio\b": "sync",
     r"\bLoopPromise\b": "ThreadPromise",
     r"\bcalling_task\b": "calling_thread",

@@ -38,6 +38,7 @@ from revstore_library.store.aio.store import AsyncStore
 from revstore_library.store.api_errors import typed_error
 from revstore_library.store.calls import Call
 from revstore_library.store.known_leases import Claim, KnownLeases
+from revstore_library.store.rows import Block
 from revstore_library.store.values import KeyValue, StoreSize
 from revstore_library.store.watch_cursor import WatchItem
 from revstore_member.replica.replica import Replica
@@ -149,7 +150,7 @@ class AsyncMemberConnection(AsyncConnection):
 
     async def read(
         self, request: rpc_pb2.RangeRequest
-    ) -> AsyncIterator[Sequence[KeyValue]]:
+    ) -> AsyncIterator[Block[KeyValue]]:
         query = RangeQuery(
             key=request.key,
             end=request.range_end,
@@ -158,19 +159,21 @@ class AsyncMemberConnection(AsyncConnection):
             order=request.sort_order,
             keys_only=request.keys_only,
         )
-        if (
-            same_process[0]
-            and self.shell.phase is RUNNING
-            and (small_range := self.head.rows(query)) is not None
-        ):
-            yield decode_pairs(small_range)
-            return
+        head = self.head
+        if same_process[0] and self.shell.phase is RUNNING:
+            revision = head.revision
+            small_range = head.rows(query)
+            if small_range is not None and head.revision == revision:
+                yield revision, decode_pairs(small_range)
+                return
         feed = RangeFeed(self.shell, query)
-        rows, more = await self.run_job(self.head.with_fresh_view(feed.read))
-        while rows:
-            for start in range(0, len(rows), DECODE_BATCH_ROWS):
-                yield decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
-            if not more:
+        rows, more = await self.run_job(head.with_fresh_view(feed.read))
+        revision = feed.revision
+        while True:
+            # An empty range still has a block, for its revision.
+            for start in range(0, len(rows) or 1, DECODE_BATCH_ROWS):
+                yield revision, decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
+            if not (rows and more):
                 return
             rows, more = await self.run_job(Job(feed.read, jobs.identity))
 

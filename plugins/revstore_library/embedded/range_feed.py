@@ -49,12 +49,15 @@ class RangeFeed:
         self._shell = shell
         self._query = query
         self._range: _OpenRange | None = None
+        self.revision = 0
+        """The revision of the chunks; set by the first ``read``."""
 
     def read(self, replica: Replica, promise: Promise) -> None:
         """Resolve ``promise`` with the next chunk."""
         if self._range is None:
             self._range = _OpenRange(replica, self._query)
             self._range.owner = self._shell.when_dropped(self, self._range.close)
+            self.revision = self._range.revision
         promise.resolve(self._range.read())
 
 
@@ -64,7 +67,7 @@ class _OpenRange:
     def __init__(self, replica: Replica, query: RangeQuery) -> None:
         self.owner: ref[object] | None = None
         self._store = replica.store
-        self._revision = query.revision if query.revision > 0 else self._store.revision
+        self.revision = query.revision if query.revision > 0 else self._store.revision
         self._chunks = _read_chunks(self._store, query)
         self._spool = _Spool(replica.settings.data_dir)
         self._is_closed = False
@@ -84,7 +87,7 @@ class _OpenRange:
     def _spool_if_compacted(self) -> bool:
         if self._is_closed:
             return False
-        if self._store.compact_revision <= self._revision:
+        if self._store.compact_revision <= self.revision:
             self._task.start_after(CHECK_INTERVAL_S)
             return False
         chunk = next(self._chunks, None)

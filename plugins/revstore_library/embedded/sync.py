@@ -32,6 +32,7 @@ from revstore_library.store import calls
 from revstore_library.store.api_errors import typed_error
 from revstore_library.store.calls import Call
 from revstore_library.store.known_leases import Claim, KnownLeases
+from revstore_library.store.rows import Block
 from revstore_library.store.sync.connection import (
     Connection,
     Feed,
@@ -147,7 +148,7 @@ class MemberConnection(Connection):
             rows = self.run_job(self.head.fetch_many(keys))
         return decode_found(rows)
 
-    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
+    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Block[KeyValue]]:
         query = RangeQuery(
             key=request.key,
             end=request.range_end,
@@ -156,19 +157,21 @@ class MemberConnection(Connection):
             order=request.sort_order,
             keys_only=request.keys_only,
         )
-        if (
-            same_process[0]
-            and self.shell.phase is RUNNING
-            and (small_range := self.head.rows(query)) is not None
-        ):
-            yield decode_pairs(small_range)
-            return
+        head = self.head
+        if same_process[0] and self.shell.phase is RUNNING:
+            revision = head.revision
+            small_range = head.rows(query)
+            if small_range is not None and head.revision == revision:
+                yield revision, decode_pairs(small_range)
+                return
         feed = RangeFeed(self.shell, query)
-        rows, more = self.run_job(self.head.with_fresh_view(feed.read))
-        while rows:
-            for start in range(0, len(rows), DECODE_BATCH_ROWS):
-                yield decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
-            if not more:
+        rows, more = self.run_job(head.with_fresh_view(feed.read))
+        revision = feed.revision
+        while True:
+            # An empty range still has a block, for its revision.
+            for start in range(0, len(rows) or 1, DECODE_BATCH_ROWS):
+                yield revision, decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
+            if not (rows and more):
                 return
             rows, more = self.run_job(Job(feed.read, jobs.identity))
 

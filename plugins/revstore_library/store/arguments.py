@@ -68,6 +68,30 @@ def make_span(
     return to_bytes(start or b"", "start") or b"\x00", last
 
 
+def prefix_span(prefix: bytes, span: Span) -> Span:
+    """Return a namespace's span in its store; an open end stops with the namespace."""
+    key, end = span
+    if end == b"\x00":
+        return prefix + key, prefix_end(prefix)
+    return prefix + key, end and prefix + end
+
+
+def span_after(span: Span, after: Key, reverse: bool) -> Span:
+    """Return the part of a span that follows a key, in the order of reading."""
+    start, end = span
+    if not end:
+        raise UsageError("after= pages through a prefix or a range, not a single key")
+    last = to_bytes(after, "key")
+    if not last:  # No page has been read yet.
+        return span
+    if not reverse:
+        return max(start, last + b"\x00"), end
+    if last <= start:
+        # An empty span. ``last`` itself may be the zero byte, which means no end.
+        return start + b"\x00", start + b"\x00"
+    return start, last if end == b"\x00" else min(end, last)
+
+
 def make_explicit_span(
     key: Key | None, prefix: Key | None, start: Key | None, end: Key | None
 ) -> Span:

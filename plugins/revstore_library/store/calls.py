@@ -16,6 +16,7 @@ from revstore_library.store import txn as transactions
 from revstore_library.store.arguments import INT64_MAX, Span, to_number
 from revstore_library.store.conversion import BYTES, Converter
 from revstore_library.store.methods import Method
+from revstore_library.store.rows import Block
 from revstore_library.store.txn import (
     Compare,
     Delete,
@@ -52,6 +53,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     method: Method[Any]
     request: Message
     decode: Callable[[Any], T]
+    txn: Txn[Any] | None = None
+    """The source of a transaction's request."""
 
 
 def get(key: Key, revision: int, converter: Converter[T]) -> Call[KeyValue[T] | None]:
@@ -86,7 +89,7 @@ def count(span: Span, revision: int) -> Call[int]:
     return Call(methods.RANGE, request, lambda response: int(response.count))
 
 
-def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Sequence[KeyValue]]]:
+def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Block[KeyValue]]]:
     """Split a range read into pages, all at the first response's revision.
 
     Each call must complete before the next is requested. The page size adapts, so that
@@ -96,9 +99,10 @@ def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Sequence[KeyValue]]
     remaining, page_rows = request.limit or INT64_MAX, FIRST_PAGE_ROWS
     responses: list[rpc_pb2.RangeResponse] = []
 
-    def decode(response: rpc_pb2.RangeResponse) -> list[KeyValue]:
+    def decode(response: rpc_pb2.RangeResponse) -> Block[KeyValue]:
         responses.append(response)
-        return [make_pair(pair) for pair in response.kvs]
+        revision = request.revision or response.header.revision
+        return revision, [make_pair(pair) for pair in response.kvs]
 
     while remaining > 0:
         request.limit = min(page_rows, remaining)
@@ -182,14 +186,13 @@ def txn(
 ) -> Call[TxnResult[T]]:
     """The caller must give a lease to each put that this adds to ``expiring``."""
     success, failure = tuple(success), tuple(failure)
+    source = Txn(tuple(compare), success, failure)
     request = rpc_pb2.TxnRequest()
-    transactions.fill_request(
-        request, Txn(compare, success, failure), converter, expiring
-    )
+    transactions.fill_request(request, source, converter, expiring)
     # A read-only transaction can be retried like any other read.
     is_read = {*map(type, success), *map(type, failure)} <= {Get}
     method = methods.READ_TXN if is_read else methods.TXN
-    return Call(method, request, _decoder(transactions.txn_result, converter))
+    return Call(method, request, _decoder(transactions.txn_result, converter), source)
 
 
 def _decoder(

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from itertools import chain
-from typing import Any, TypeVar
+from operator import itemgetter
+from typing import Any, Self, TypeVar
 
 from revstore.common.closing import AsyncClosing, Closing
-from revstore.errors import CodecError
+from revstore.errors import CodecError, UsageError
 
 T = TypeVar("T")
+
+Block = tuple[int, Sequence[T]]
+"""The revision at which rows were read, and some of those rows."""
 
 REPR_ROWS = 3
 """Number of rows shown by ``repr``."""
@@ -23,14 +27,16 @@ class Rows(Closing, Iterator[T]):
     """
 
     def __init__(
-        self, blocks: Iterator[Sequence[Any]], decode: Callable[[Any], T] | None = None
+        self, blocks: Iterator[Block[Any]], decode: Callable[[Any], T] | None = None
     ) -> None:
         self._blocks = blocks
         self._decode = decode
         # Read the first block now, to pin the revision and raise errors early.
-        first = next(blocks, ())
+        revision, first = next(blocks)
+        self.revision = revision
+        """The revision at which all rows are read."""
         self._head = first[: REPR_ROWS + 1]
-        rows = chain(first, chain.from_iterable(blocks))
+        rows = chain(first, chain.from_iterable(map(itemgetter(1), blocks)))
         # Unlike a generator, a map goes on after an exception.
         self._rows: Iterator[T] = rows if decode is None else map(decode, rows)
 
@@ -69,22 +75,43 @@ class AsyncRows(AsyncClosing, AsyncIterator[T]):
 
     def __init__(
         self,
-        blocks: AsyncIterator[Sequence[Any]],
+        blocks: AsyncIterator[Block[Any]],
         decode: Callable[[Any], T] | None = None,
     ) -> None:
         self._blocks = blocks
         self._decode = decode
         self._block: Iterator[T] = iter(())
         """The rest of the current block."""
+        self._revision = 0
         self._rows = self._flatten()
+
+    @property
+    def revision(self) -> int:
+        """The revision at which all rows are read.
+
+        Raises UsageError before the read has begun, with ``async with`` or a loop.
+        """
+        if not self._revision:
+            raise UsageError(
+                "the read has not begun; enter its 'async with' block, or iterate first"
+            )
+        return self._revision
+
+    async def __aenter__(self) -> Self:
+        if not self._revision and (block := await anext(self._blocks, None)):
+            self._begin(block)
+        return self
+
+    def _begin(self, block: Block[Any]) -> None:
+        self._revision, rows = block
+        self._block = iter(rows) if self._decode is None else map(self._decode, rows)
 
     async def _flatten(self) -> AsyncIterator[T]:
         try:
             for row in self._block:
                 yield row
             async for block in self._blocks:
-                decode = self._decode
-                self._block = iter(block) if decode is None else map(decode, block)
+                self._begin(block)
                 for row in self._block:
                     yield row
         except CodecError:

@@ -23,6 +23,7 @@ from revstore_library.store.arguments import (
     Span,
     make_explicit_span,
     make_span,
+    prefix_span,
     to_number,
 )
 from revstore_library.store.conversion import Converter
@@ -99,6 +100,9 @@ class Compare(msgspec.Struct, Generic[W_co], frozen=True):
     operand: Any
     range_end: bytes = b""
     """Set by ``with_prefix`` and ``with_end``."""
+    namespace: bytes | None = None
+    """If set, the key lies under this prefix of the whole store, whichever namespace
+    runs the transaction. The conditions of locks and jobs have it."""
 
     def __post_init__(self) -> None:
         if self.operator not in OPERATORS:
@@ -191,6 +195,9 @@ def fill_request(
             message.range_end = compare.range_end
         message.result, message.target = OPERATORS[compare.operator], TARGETS[field]
         setattr(message, field, operand)
+        if compare.namespace:
+            span = message.key, message.range_end
+            message.key, message.range_end = prefix_span(compare.namespace, span)
     for op in txn.success:
         _fill_op(request.success.add(), op, converter, expiring)
     for op in txn.failure:

@@ -7,10 +7,10 @@ Invariant: a call's result and its errors are those of the store's own connectio
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from google.protobuf.wrappers_pb2 import BytesValue
 
@@ -28,6 +28,7 @@ from revstore_library.embedded.sharing.methods import FACTS_PATH
 from revstore_library.embedded.sync import MemberConnection
 from revstore_library.store.calls import Call, count
 from revstore_library.store.methods import Method, RetryPolicy
+from revstore_library.store.rows import Block
 from revstore_library.store.values import KeyValue
 from revstore_member.api.recording.effects import (
     Effect,
@@ -61,6 +62,10 @@ class RecordedConnection:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
+
+    @property
+    def root(self) -> Self:
+        return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self._inner, self._path)
@@ -112,7 +117,7 @@ class RecordedConnection:
             self._report([effect], weight, started_at)
         return revision
 
-    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
+    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Block[KeyValue]]:
         blocks = self._inner.read(request)
         weight = self._file.draw("read")
         return self._count_rows(request, blocks, weight) if weight else blocks
@@ -120,18 +125,18 @@ class RecordedConnection:
     def _count_rows(
         self,
         request: rpc_pb2.RangeRequest,
-        blocks: Iterator[Sequence[KeyValue]],
+        blocks: Iterator[Block[KeyValue]],
         weight: float,
-    ) -> Iterator[Sequence[KeyValue]]:
+    ) -> Iterator[Block[KeyValue]]:
         random = self._file.describer.random
         rows = 0
         pair = None
         try:
-            for block in blocks:
+            for revision, block in blocks:
                 rows += len(block)
                 if random.random() * rows < len(block):
                     pair = random.choice(block)
-                yield block
+                yield revision, block
         finally:
             # The program may stop early, and then nothing can be awaited here.
             if request.keys_only:

@@ -39,6 +39,7 @@ from revstore_library.store.api_errors import typed_error
 from revstore_library.store.calls import Call
 from revstore_library.store.known_leases import Claim
 from revstore_library.store.methods import COMPACT
+from revstore_library.store.rows import Block
 from revstore_library.store.values import KeyValue
 from revstore_library.store.watch_cursor import WatchItem
 from revstore_member.replica.replica import Replica
@@ -138,7 +139,7 @@ class AsyncSharedConnection(AsyncMemberConnection):
     async def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
         return await super().get_at_once(keys) if self.is_owner() else None
 
-    def read(self, request: rpc_pb2.RangeRequest) -> AsyncIterator[Sequence[KeyValue]]:
+    def read(self, request: rpc_pb2.RangeRequest) -> AsyncIterator[Block[KeyValue]]:
         if self.is_owner():
             return super().read(request)
         return AsyncConnection.read(self, request)

@@ -34,6 +34,7 @@ from revstore_library.store.api_errors import typed_error
 from revstore_library.store.calls import Call
 from revstore_library.store.known_leases import Claim
 from revstore_library.store.methods import COMPACT
+from revstore_library.store.rows import Block
 from revstore_library.store.sync.connection import (
     Connection,
     Feed,
@@ -139,7 +140,7 @@ class SharedConnection(MemberConnection):
     def get_at_once(self, keys: list[bytes]) -> list[KeyValue | None] | None:
         return super().get_at_once(keys) if self.is_owner() else None
 
-    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
+    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Block[KeyValue]]:
         if self.is_owner():
             return super().read(request)
         return Connection.read(self, request)

@@ -12,6 +12,7 @@ from revstore_library.store import calls
 from revstore_library.store.calls import Call
 from revstore_library.store.conversion import BYTES
 from revstore_library.store.known_leases import Claim, KnownLeases
+from revstore_library.store.rows import Block
 from revstore_library.store.values import KeyValue
 from revstore_library.store.watch_cursor import WatchItem
 
@@ -79,6 +80,13 @@ class AsyncConnection(ABC):
 
     forked = False
     """True in a forked child, which must not close its parent's connection."""
+    prefix = b""
+    """A namespace's prefix in the whole store."""
+
+    @property
+    def root(self) -> AsyncConnection:
+        """The connection to the whole store, without ``prefix``."""
+        return self
 
     @property
     @abstractmethod
@@ -145,8 +153,8 @@ class AsyncConnection(ABC):
 
     async def read(
         self, request: rpc_pb2.RangeRequest
-    ) -> AsyncIterator[Sequence[KeyValue]]:
-        """Yield the pairs in a range in blocks, all read at the same revision."""
+    ) -> AsyncIterator[Block[KeyValue]]:
+        """Yield the pairs in a range in one or more blocks, all of the same revision."""
         for page in calls.paginate(request):
             yield await self.call(page)
 

@@ -30,11 +30,12 @@ from revstore_library.store.arguments import (
     Span,
     make_explicit_span,
     make_span,
+    span_after,
     to_number,
 )
 from revstore_library.store.codec_interface import Codec
 from revstore_library.store.conversion import BYTES, CodecConverter, Converter
-from revstore_library.store.rows import AsyncRows
+from revstore_library.store.rows import AsyncRows, Block
 from revstore_library.store.txn import Compare, ExpiringPuts, Operation, Put
 from revstore_library.store.values import (
     DeleteResult,
@@ -137,6 +138,7 @@ class AsyncView(Generic[V]):
         prefix: Key | None = None,
         start: Key | None = None,
         end: Key | None = None,
+        after: Key | None = None,
         revision: int = 0,
         limit: int = 0,
         reverse: bool = False,
@@ -145,10 +147,13 @@ class AsyncView(Generic[V]):
         """Iterate over the selected pairs (by default, all of them) in key order.
 
         All pairs are read at the same revision, even if the store changes in the
-        meantime. A ``limit`` of 0 means no limit. With ``keys_only``, every value is
-        ``b""``, even if the store has a codec.
+        meantime; the result's ``revision`` names it. A ``limit`` of 0 means no limit.
+        For the next page, pass the last key of this one as ``after``. With
+        ``keys_only``, every value is ``b""``, even if the store has a codec.
         """
         span = make_span(key, prefix, start, end)
+        if after is not None:
+            span = span_after(span, after, reverse)
         request = rpc_pb2.RangeRequest(
             key=span[0],
             range_end=span[1],
@@ -193,9 +198,7 @@ class AsyncView(Generic[V]):
         decode = None if self._converter.codec is None else self._converter.event
         return AsyncRows(self._events(span, to_number(since, "since")), decode)
 
-    async def _events(
-        self, span: Span, since: int
-    ) -> AsyncIterator[Sequence[WatchEvent]]:
+    async def _events(self, span: Span, since: int) -> AsyncIterator[Block[WatchEvent]]:
         latest = await self._connection.call(calls.latest_revision(span))
         latest = min(self._revision or latest, latest)
         first = since or 1
@@ -209,14 +212,16 @@ class AsyncView(Generic[V]):
                         batch = await watcher.next_batch(PROGRESS_RETRY_S)
                         if batch is not None and batch.events:
                             since = first
-                            yield [e for e in batch.events if e.revision <= latest]
-                return
+                            events = [e for e in batch.events if e.revision <= latest]
+                            yield latest, events
+                break
             except WatchCanceled as canceled:
                 if not canceled.compact_revision:
                     raise
                 if since:
                     raise typed_error(errors.COMPACTED) from canceled
                 first = canceled.compact_revision
+        yield latest, ()
 
     async def to_arrow(
         self,
@@ -257,6 +262,19 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
     def plain(self) -> AsyncStore:
         """The same store without its codec: values are bytes."""
         return AsyncStore(self._connection)
+
+    def _namespace(
+        self, prefix: Key, codec: Codec[Any] | None
+    ) -> AsyncBaseStore[Any, Any]:
+        # Imported here, because most programs need none.
+        from revstore_library.store.aio.namespace import AsyncNamespaceConnection
+
+        connection = self._connection
+        if raw := to_bytes(prefix, "prefix"):
+            connection = AsyncNamespaceConnection(connection, raw)
+        codec = self._converter.codec if codec is None else codec
+        store = AsyncStore(connection)
+        return store if codec is None else store.with_codec(codec)
 
     async def put(
         self,
@@ -500,7 +518,8 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         """
         connection, lease_id = self._connection, to_number(lease, "lease")
         try:
-            await revoke(connection, lease_id)
+            # A deadline's keys in other namespaces count too.
+            await revoke(connection.root, lease_id)
         except errors.LeaseNotFoundError:
             connection.known_leases.note_ended(lease_id)
             raise
@@ -582,6 +601,29 @@ class AsyncStore(AsyncBaseStore[bytes, bytes | str]):
         """Return the same store with a codec; see ``revstore.codecs``."""
         return AsyncTypedStore(self._connection, CodecConverter(codec))
 
+    @overload
+    def namespace(self, prefix: Key) -> AsyncStore: ...
+    @overload
+    def namespace(self, prefix: Key, codec: Codec[T]) -> AsyncTypedStore[T]: ...
+    def namespace(
+        self, prefix: Key, codec: Codec[Any] | None = None
+    ) -> AsyncBaseStore[Any, Any]:
+        """Return a store of the keys under a prefix, which it adds and removes itself.
+
+        Revisions, leases, compactions, backups and ``close`` are the whole store's.
+        """
+        return self._namespace(prefix, codec)
+
 
 class AsyncTypedStore(AsyncBaseStore[T, T]):
     """A store with a codec; returned by ``with_codec`` or ``open(..., codec=...)``."""
+
+    @overload
+    def namespace(self, prefix: Key) -> AsyncTypedStore[T]: ...
+    @overload
+    def namespace(self, prefix: Key, codec: Codec[V]) -> AsyncTypedStore[V]: ...
+    def namespace(
+        self, prefix: Key, codec: Codec[Any] | None = None
+    ) -> AsyncBaseStore[Any, Any]:
+        """Like ``Store.namespace``; without a ``codec``, it keeps this store's."""
+        return self._namespace(prefix, codec)

@@ -13,6 +13,7 @@ from revstore_library.store import calls
 from revstore_library.store.calls import Call
 from revstore_library.store.conversion import BYTES
 from revstore_library.store.known_leases import Claim, KnownLeases
+from revstore_library.store.rows import Block
 from revstore_library.store.values import KeyValue
 from revstore_library.store.watch_cursor import WatchItem
 
@@ -78,6 +79,13 @@ class Connection(ABC):
 
     forked = False
     """True in a forked child, which must not close its parent's connection."""
+    prefix = b""
+    """A namespace's prefix in the whole store."""
+
+    @property
+    def root(self) -> Connection:
+        """The connection to the whole store, without ``prefix``."""
+        return self
 
     @property
     @abstractmethod
@@ -142,8 +150,8 @@ class Connection(ABC):
         """Return the keys' current pairs, or None if that takes ordinary calls."""
         return None
 
-    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
-        """Yield the pairs in a range in blocks, all read at the same revision."""
+    def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Block[KeyValue]]:
+        """Yield the pairs in a range in one or more blocks, all of the same revision."""
         for page in calls.paginate(request):
             yield self.call(page)
 

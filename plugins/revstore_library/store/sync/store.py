@@ -21,11 +21,12 @@ from revstore_library.store.arguments import (
     Span,
     make_explicit_span,
     make_span,
+    span_after,
     to_number,
 )
 from revstore_library.store.codec_interface import Codec
 from revstore_library.store.conversion import BYTES, CodecConverter, Converter
-from revstore_library.store.rows import Rows
+from revstore_library.store.rows import Block, Rows
 from revstore_library.store.sync.connection import Connection
 from revstore_library.store.sync.expiry import (
     call_with_ttls,
@@ -138,6 +139,7 @@ class View(Generic[V]):
         prefix: Key | None = None,
         start: Key | None = None,
         end: Key | None = None,
+        after: Key | None = None,
         revision: int = 0,
         limit: int = 0,
         reverse: bool = False,
@@ -146,10 +148,13 @@ class View(Generic[V]):
         """Iterate over the selected pairs (by default, all of them) in key order.
 
         All pairs are read at the same revision, even if the store changes in the
-        meantime. A ``limit`` of 0 means no limit. With ``keys_only``, every value is
-        ``b""``, even if the store has a codec.
+        meantime; the result's ``revision`` names it. A ``limit`` of 0 means no limit.
+        For the next page, pass the last key of this one as ``after``. With
+        ``keys_only``, every value is ``b""``, even if the store has a codec.
         """
         span = make_span(key, prefix, start, end)
+        if after is not None:
+            span = span_after(span, after, reverse)
         request = rpc_pb2.RangeRequest(
             key=span[0],
             range_end=span[1],
@@ -194,7 +199,7 @@ class View(Generic[V]):
         decode = None if self._converter.codec is None else self._converter.event
         return Rows(self._events(span, to_number(since, "since")), decode)
 
-    def _events(self, span: Span, since: int) -> Iterator[Sequence[WatchEvent]]:
+    def _events(self, span: Span, since: int) -> Iterator[Block[WatchEvent]]:
         latest = self._connection.call(calls.latest_revision(span))
         latest = min(self._revision or latest, latest)
         first = since or 1
@@ -208,14 +213,16 @@ class View(Generic[V]):
                         batch = watcher.next_batch(PROGRESS_RETRY_S)
                         if batch is not None and batch.events:
                             since = first
-                            yield [e for e in batch.events if e.revision <= latest]
-                return
+                            events = [e for e in batch.events if e.revision <= latest]
+                            yield latest, events
+                break
             except WatchCanceled as canceled:
                 if not canceled.compact_revision:
                     raise
                 if since:
                     raise typed_error(errors.COMPACTED) from canceled
                 first = canceled.compact_revision
+        yield latest, ()
 
     def to_arrow(
         self,
@@ -256,6 +263,17 @@ class BaseStore(View[V], Closing, Generic[V, W]):
     def plain(self) -> Store:
         """The same store without its codec: values are bytes."""
         return Store(self._connection)
+
+    def _namespace(self, prefix: Key, codec: Codec[Any] | None) -> BaseStore[Any, Any]:
+        # Imported here, because most programs need none.
+        from revstore_library.store.sync.namespace import NamespaceConnection
+
+        connection = self._connection
+        if raw := to_bytes(prefix, "prefix"):
+            connection = NamespaceConnection(connection, raw)
+        codec = self._converter.codec if codec is None else codec
+        store = Store(connection)
+        return store if codec is None else store.with_codec(codec)
 
     def put(
         self,
@@ -494,7 +512,8 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """
         connection, lease_id = self._connection, to_number(lease, "lease")
         try:
-            revoke(connection, lease_id)
+            # A deadline's keys in other namespaces count too.
+            revoke(connection.root, lease_id)
         except errors.LeaseNotFoundError:
             connection.known_leases.note_ended(lease_id)
             raise
@@ -574,6 +593,29 @@ class Store(BaseStore[bytes, bytes | str]):
         """Return the same store with a codec; see ``revstore.codecs``."""
         return TypedStore(self._connection, CodecConverter(codec))
 
+    @overload
+    def namespace(self, prefix: Key) -> Store: ...
+    @overload
+    def namespace(self, prefix: Key, codec: Codec[T]) -> TypedStore[T]: ...
+    def namespace(
+        self, prefix: Key, codec: Codec[Any] | None = None
+    ) -> BaseStore[Any, Any]:
+        """Return a store of the keys under a prefix, which it adds and removes itself.
+
+        Revisions, leases, compactions, backups and ``close`` are the whole store's.
+        """
+        return self._namespace(prefix, codec)
+
 
 class TypedStore(BaseStore[T, T]):
     """A store with a codec; returned by ``with_codec`` or ``open(..., codec=...)``."""
+
+    @overload
+    def namespace(self, prefix: Key) -> TypedStore[T]: ...
+    @overload
+    def namespace(self, prefix: Key, codec: Codec[V]) -> TypedStore[V]: ...
+    def namespace(
+        self, prefix: Key, codec: Codec[Any] | None = None
+    ) -> BaseStore[Any, Any]:
+        """Like ``Store.namespace``; without a ``codec``, it keeps this store's."""
+        return self._namespace(prefix, codec)

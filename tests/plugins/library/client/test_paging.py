@@ -41,7 +41,7 @@ class FakeKeyspace:
             call.decode(self.respond(cast(Any, call.request)))
             for call in paginate(request)
         )
-        return [pair.key for page in pages for pair in page]
+        return [pair.key for _, page in pages for pair in page]
 
 
 @pytest.mark.slow

@@ -7,6 +7,8 @@ from contextlib import suppress
 from random import SystemRandom
 from typing import Any
 
+from msgspec.structs import replace
+
 from revstore import errors
 from revstore.errors import (
     OutcomeUnknown,
@@ -19,7 +21,7 @@ from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.background import AsyncFlow
 from revstore_library.store.ttl_leases import CLAIM_IDS
 from revstore_library.store.txn import Compare, Operation
-from revstore_library.store.values import TxnResult, WatchCanceled
+from revstore_library.store.values import T, TxnResult, WatchCanceled
 
 POLL_S = 0.05
 RETRY_S = 0.5
@@ -33,6 +35,11 @@ def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+def anchored(store: AsyncStore, condition: Compare[T]) -> Compare[T]:
+    """Tie a condition to this store's namespace, so that it can guard writes in any."""
+    return replace(condition, namespace=store._connection.prefix)
 
 
 async def claim_lease(store: AsyncStore, ttl_s: int) -> AsyncLease:

@@ -12,6 +12,7 @@ from revstore_library.store.aio.lease import AsyncLease
 from revstore_library.store.aio.store import AsyncStore
 from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.recipes.aio.access import (
+    anchored,
     claim_lease,
     is_outage,
     raise_unless_compacted,
@@ -54,7 +55,7 @@ class AsyncContender:
 
     @property
     def holds(self) -> Compare[Never]:
-        return Compare.create(self._key, "=", self.fence)
+        return anchored(self._store, Compare.create(self._key, "=", self.fence))
 
     @property
     def lost(self) -> bool:

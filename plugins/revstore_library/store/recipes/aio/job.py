@@ -19,7 +19,7 @@ from revstore.errors import (
 )
 from revstore_library.store.aio.lease import AsyncLease
 from revstore_library.store.aio.store import AsyncStore
-from revstore_library.store.recipes.aio.access import write_once
+from revstore_library.store.recipes.aio.access import anchored, write_once
 from revstore_library.store.recipes.attempts import Attempts, JobKeys, JobPolicy
 from revstore_library.store.txn import Compare, Delete, Operation, Put
 from revstore_library.store.values import KeyValue, V
@@ -45,7 +45,7 @@ class AsyncJob(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
-        self._holds = Compare.lease(claim, "=", lease.id)
+        self._holds = anchored(store, Compare.lease(claim, "=", lease.id))
         self._attempts = attempts or Attempts().started()
         self._policy = policy or JobPolicy()
         self._pid = os.getpid()

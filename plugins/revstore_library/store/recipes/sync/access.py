@@ -8,6 +8,8 @@ from contextlib import suppress
 from random import SystemRandom
 from typing import Any
 
+from msgspec.structs import replace
+
 from revstore import errors
 from revstore.errors import (
     OutcomeUnknown,
@@ -20,7 +22,7 @@ from revstore_library.store.sync.lease import Lease
 from revstore_library.store.sync.store import BaseStore, Store
 from revstore_library.store.ttl_leases import CLAIM_IDS
 from revstore_library.store.txn import Compare, Operation
-from revstore_library.store.values import TxnResult, WatchCanceled
+from revstore_library.store.values import T, TxnResult, WatchCanceled
 
 POLL_S = 0.05
 RETRY_S = 0.5
@@ -34,6 +36,11 @@ def plain_store(recipe: object, store: BaseStore[Any, Any]) -> Store:
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
+
+
+def anchored(store: Store, condition: Compare[T]) -> Compare[T]:
+    """Tie a condition to this store's namespace, so that it can guard writes in any."""
+    return replace(condition, namespace=store._connection.prefix)
 
 
 def claim_lease(store: Store, ttl_s: int) -> Lease:

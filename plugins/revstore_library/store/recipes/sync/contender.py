@@ -13,6 +13,7 @@ from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.recipes.cancellation import Cancellation
 from revstore_library.store.recipes.lock_lost import log_loss, lost_error
 from revstore_library.store.recipes.sync.access import (
+    anchored,
     claim_lease,
     is_outage,
     raise_unless_compacted,
@@ -55,7 +56,7 @@ class Contender:
 
     @property
     def holds(self) -> Compare[Never]:
-        return Compare.create(self._key, "=", self.fence)
+        return anchored(self._store, Compare.create(self._key, "=", self.fence))
 
     @property
     def lost(self) -> bool:

@@ -19,7 +19,7 @@ from revstore.errors import (
     UsageError,
 )
 from revstore_library.store.recipes.attempts import Attempts, JobKeys, JobPolicy
-from revstore_library.store.recipes.sync.access import write_once
+from revstore_library.store.recipes.sync.access import anchored, write_once
 from revstore_library.store.sync.lease import Lease
 from revstore_library.store.sync.store import Store
 from revstore_library.store.txn import Compare, Delete, Operation, Put
@@ -46,7 +46,7 @@ class Job(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
-        self._holds = Compare.lease(claim, "=", lease.id)
+        self._holds = anchored(store, Compare.lease(claim, "=", lease.id))
         self._attempts = attempts or Attempts().started()
         self._policy = policy or JobPolicy()
         self._pid = os.getpid()
