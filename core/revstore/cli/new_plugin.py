@@ -16,6 +16,7 @@ EXAMPLES = {
     "consensus": "single",
     "external-log": "sharedfile",
     "authenticator": "ldapauth",
+    "listener": "sqlitefeed",
 }
 """The example that ``plugins new`` copies for each kind of plugin."""
 

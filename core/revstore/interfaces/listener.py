@@ -1,7 +1,24 @@
 """The contract between a member and a listener, which follows its committed entries.
 
 An entry's data is etcd's ``InternalRaftRequest``. Entries are requests, not outcomes:
-a transaction whose comparison failed is in the log too.
+a transaction whose comparison failed is in the log too. A listener that wants the
+outcomes subclasses ``changes.ChangeListener``, to which F-03 to F-07 apply.
+
+F-01  The factory only checks its values, because it also runs to check a configuration.
+      It creates no file and starts no thread.
+F-02  The listener works in a real member, and across a restart. The methods that run on
+      the member's thread raise nothing, and ``close`` ends the listener's threads.
+F-03  ``resume`` returns None at first, and then the cursor of the last call that took
+      effect, unchanged. So does another instance with the same values.
+F-04  ``on_changes`` stores each change once and in order, together with the cursor. An
+      exception or a kill keeps all of the call or none of it.
+F-05  ``start_over`` replaces all keys, together with the cursor, and is as atomic. Keys
+      that the state lacks are gone, and the following revisions may repeat earlier ones.
+F-06  Keys and values are any bytes, and an empty value is no deletion. Revisions have 63
+      bits and may jump. One revision may have any number of changes, even of one key.
+F-07  With ``only_on_leader``, a call whose ``previous`` is not the stored cursor raises
+      an exception and stores nothing. A former leader may still be in such a call.
+F-08  Every call returns.
 """
 
 from __future__ import annotations

@@ -78,13 +78,18 @@ class MemberStart:
                     raise
                 native.sleep(LOCK_POLL_S)
 
-    def attach(self, replica: Replica) -> None:
-        """Add the parts that only some stores need. After an error, close the member."""
+    def attach(
+        self, replica: Replica, post: Callable[[Callable[[], None]], None]
+    ) -> None:
+        """Add the parts that only some stores need. After an error, close the member.
+
+        With ``post``, other threads have a function run on the store's.
+        """
         _resume_quarantine(replica)
         if self._force_record is not None:  # Most programs never need these modules.
             from revstore_member.backup.feed import start_listeners
 
-            start_listeners(replica, is_forced=self._is_forced)
+            start_listeners(replica, is_forced=self._is_forced, post=post)
             self._force_record.save()
         if native.is_green():
             native.check_no_green_threads()

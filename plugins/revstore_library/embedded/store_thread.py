@@ -219,7 +219,7 @@ class EmbeddedShell(Inbox):
         except LockedError as exc:
             raise open_stores.add_advice(exc, self) from exc
         self._member = member  # From here on, a failure closes it.
-        start.attach(member.replica)
+        start.attach(member.replica, self.post_call)
         self.head = HeadReader(member.replica)
         self._upkeep = Upkeep(member, self._was_closed())
         return member.replica

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from revstore.errors import (
     Unavailable,
 )
 from revstore.interfaces.backend import Snapshot
+from revstore.interfaces.changes import ChangeListener
 from revstore.interfaces.listener import (
     DEFAULT_PEER_URL,
     BackupStream,
@@ -33,7 +35,7 @@ from revstore.interfaces.listener import (
     LogPosition,
 )
 from revstore.interfaces.recoveries import Recoveries
-from revstore.plugin.listeners import make_listeners
+from revstore.plugin.listeners import enabled_plugins
 from revstore.proto import rpc_pb2
 from revstore.types import Entry
 from revstore_member.backup.hashes import hash_state
@@ -53,9 +55,11 @@ LEFTOVER_FLAG = (
 )
 
 Done = Callable[[Any], None]
+Post = Callable[[Callable[[], None]], object]
+"""Runs a function on the member's thread soon. Thread-safe."""
 
 
-def start_listeners(replica: Replica, *, is_forced: bool) -> None:
+def start_listeners(replica: Replica, *, is_forced: bool, post: Post) -> None:
     """Start the configured listeners. Call it before the replica is first pumped.
 
     ``is_forced`` says that the operator has chosen this data for this very start.
@@ -64,8 +68,23 @@ def start_listeners(replica: Replica, *, is_forced: bool) -> None:
         ConfigError, PluginError: a listener cannot be created.
         StorageError: the member's data cannot be read.
     """
-    for listener in make_listeners(replica.settings.listener_flags):
-        feed = MemberFeed(replica, is_forced=is_forced)
+    values = replica.settings.listener_flags
+    created = {plugin.name: plugin.factory(values) for plugin in enabled_plugins(values)}
+    for name, listener in created.items():
+        if isinstance(listener, ChangeListener):
+            from revstore_member.changes.follower import Follower
+
+            feed = MemberFeed(replica, is_forced=is_forced, post=post)
+            listener = Follower(
+                name,
+                listener,
+                replica,
+                log_id=feed.own_id,
+                call=feed.call,
+                submit=feed.submit,
+            )
+        else:
+            feed = MemberFeed(replica, is_forced=is_forced)
         listener.start(feed)
         feed.is_starting = False
         replica.listeners.attached.append(listener)
@@ -74,7 +93,10 @@ def start_listeners(replica: Replica, *, is_forced: bool) -> None:
 class MemberFeed(Feed):
     """See ``Feed``."""
 
-    def __init__(self, replica: Replica, *, is_forced: bool = False) -> None:
+    def __init__(
+        self, replica: Replica, *, is_forced: bool = False, post: Post | None = None
+    ) -> None:
+        """Without ``post``, requests to the member wait for its next tick."""
         store = replica.store
         self.start = LogPosition(
             store.applied_index, store.applied_term, store.revision
@@ -87,7 +109,10 @@ class MemberFeed(Feed):
         self.directory = Path(replica.settings.data_dir, MEMBER)
         self.deployment = replica.settings.own_deployment()
         self.is_starting = True
+        self.own_id = _own_id(replica)
+        """The one of ``store_ids`` that stands for this member's data."""
         self._replica = replica
+        self._post = post
         self._backups: set[_Backup] = set()
         self._closed = False
         self._ids: frozenset[int] = frozenset()
@@ -106,7 +131,7 @@ class MemberFeed(Feed):
         alarms = replica.alarms.members(rpc_pb2.CORRUPT)
         self._has_alarm = any(a.memberID in (0, replica.member_id) for a in alarms)
         if replica.has_external_log:
-            self._ids = frozenset({replica.cluster_id})  # Such a store's ID is random.
+            self._ids = frozenset({self.own_id})
             return
         members = replica.cluster.members()
         own_urls = set(replica.settings.peer_urls)
@@ -121,10 +146,7 @@ class MemberFeed(Feed):
             url for m in members for url in m.raft_attributes.peer_urls
         )
         logs = {m.member_attributes.log_id for m in members}
-        # An old log may have no ID, so derive one from the directory's path.
-        path = ascii(os.fspath(replica.settings.data_dir))
-        own = replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
-        self._ids = frozenset({own, *logs} - {0})
+        self._ids = frozenset({self.own_id, *logs} - {0})
 
     def is_leader(self) -> bool:
         return self._replica.is_leader
@@ -179,7 +201,7 @@ class MemberFeed(Feed):
     def open_backup(self) -> BackupStream:
         if self.is_starting:
             return self._open_view()
-        backup: BackupStream = self._call(self._flush_and_open)
+        backup: BackupStream = self.call(self._flush_and_open)
         return backup
 
     def _flush_and_open(self, done: Done) -> None:
@@ -219,22 +241,37 @@ class MemberFeed(Feed):
 
         def read(done: Done) -> None:
             def on_read(error: ApiError | None) -> None:
-                replica.listeners.requests.put(lambda: done(error))  # After a delivery.
+                self.submit(lambda: done(error))  # After a delivery.
 
             if replica.stopped and replica.is_only_member:
                 done(None)
             else:
                 replica.read(on_read)
 
-        self._call(read)
+        self.call(read)
 
-    def _call(self, begin: Callable[[Done], None]) -> Any:
+    def submit(self, request: Callable[[], None]) -> None:
+        """Run a function on the member's thread, without waiting for it."""
+        self._replica.listeners.requests.put(request)
+        if self._post is not None:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._post(self._run_requests)
+
+    def _run_requests(self) -> None:
+        # After the stop they belong to the thread that closes the member.
+        if not self._replica.stopped:
+            try:
+                self._replica.listeners.tick()
+            except Exception as exc:
+                self._replica.fail(exc)
+
+    def call(self, begin: Callable[[Done], None]) -> Any:
         """Run ``begin`` on the member's thread, and wait for its result."""
         replica = self._replica
         while not self._closed and replica.failure is None:
             future: NativeFuture[Any] = NativeFuture()
             had_stopped = replica.stopped
-            replica.listeners.requests.put(partial(begin, future.set_result))
+            self.submit(partial(begin, future.set_result))
             # A replica that stops abandons its requests, so these are made again.
             while not self._closed and replica.stopped == had_stopped:
                 if future.wait_done(POLL_S):
@@ -247,6 +284,14 @@ class MemberFeed(Feed):
         self._closed = True
         for backup in self._backups:
             backup.close_view()
+
+
+def _own_id(replica: Replica) -> int:
+    if replica.has_external_log:
+        return replica.cluster_id  # Such a store's ID is random.
+    # An old log may have no ID, so derive one from the directory's path.
+    path = ascii(os.fspath(replica.settings.data_dir))
+    return replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
 
 
 class _Backup(BackupStream):

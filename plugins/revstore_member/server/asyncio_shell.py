@@ -181,7 +181,8 @@ class AsyncNode:
         if replica.settings.listener_flags:  # Most servers never need these modules.
             from revstore_member.backup.feed import start_listeners
 
-            start_listeners(replica, is_forced=self._is_chosen)
+            post = self._loop.call_soon_threadsafe
+            start_listeners(replica, is_forced=self._is_chosen, post=post)
         if self._files.read_note(layout.SUSPECT) is not None:
             await self._verify()
         if self._peers is not None:

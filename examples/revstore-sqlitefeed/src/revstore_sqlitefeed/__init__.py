@@ -1,0 +1,1 @@
+"""A revstore listener that feeds the changes into SQLite."""

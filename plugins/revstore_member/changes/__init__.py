@@ -1,0 +1,1 @@
+"""Feeds the applied changes to the listeners that ask for them."""
