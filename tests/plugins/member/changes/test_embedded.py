@@ -35,12 +35,12 @@ def test_outcomes_are_delivered(probe):
     """A failed branch is absent, and a revocation and an expiry have their keys."""
     with revstore.open(":memory:", probe=probe) as store:
         store.put("a", "1")
-        assert not store.create("a", "refused")
+        store.replace("a", "refused", if_revision=0)
         lease = store.lease(600)
         store.put("b", "", lease=lease)
         store.put("c", "3", lease=lease)
         lease.revoke()
-        store.put("d", "4", ttl=1)
+        store.put("d", "4", ttl_s=1)
         probe.wait_for_revision(7)
     assert probe.starts == [("new", 1)]
     assert probe.changes == [
@@ -88,7 +88,7 @@ def test_random_history_arrives_once(path, probe, seed, monkeypatch):
             store.put("last", "")
             if is_listening:
                 probe.wait_for_revision(store.revision)
-    with revstore.open(path) as store, store.watch(prefix="", since=2) as watcher:
+    with revstore.open(path) as store, store.watch(prefix="", start_revision=2) as watcher:
         events = [event for _, event in zip(probe.changes, watcher, strict=False)]
         assert probe.pairs == contents(store)
     assert [change[:2] for change in probe.changes] == [

@@ -22,10 +22,9 @@ pytestmark = pytest.mark.slow
 def history(store):
     """Return all changes of a store that was never compacted."""
     last, changes = store.put("end", "").revision, []
-    with store.watch(prefix="", since=2) as watcher:
+    with store.watch(prefix="", start_revision=2) as watcher:
         for event in watcher:
-            value = None if event.type == "delete" else event.value
-            changes.append((event.revision, event.key, value))
+            changes.append((event.revision, event.key, event.value))
             if event.revision == last:
                 return changes
 
@@ -78,7 +77,6 @@ def test_cluster(tmp_path):
                 wait_for_feed(feed, last)
                 assert (fed_changes(feed), fed_reasons(feed)) == (expected, ["new"])
             client.compact(last)
-            client.defragment() if hasattr(client, "defragment") else None
         leader.start()
         returned = tmp_path / f"{leader.name}.db"
         wait_for_feed(returned, last)
