@@ -77,7 +77,8 @@ class Subject(msgspec.Struct, frozen=True, kw_only=True):
 
     def redacted(self) -> Subject:
         """Return a copy without the values of secret options, for reports."""
-        model = self.descriptor().options if self.options else None
+        # A listener has flags instead of a model, so all its values are hidden.
+        model = getattr(self.descriptor(), "options", None) if self.options else None
         return msgspec.structs.replace(
             self, options=redact_options(model, self.options)
         )

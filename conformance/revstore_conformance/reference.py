@@ -15,9 +15,11 @@ from types import ModuleType
 from revstore.interfaces import (
     authenticator,
     backend,
+    changes,
     channel,
     consensus,
     external_log,
+    listener,
     peers,
     transport,
     wal,
@@ -35,6 +37,8 @@ _SECTIONS = {
     "Channel": (channel, ["Channel", "ChannelStream"]),
     "Peers": (peers, ["PeerTransport", "Peers", "OutgoingStream", "IncomingStream"]),
     "Authenticator": (authenticator, ["Authenticator"]),
+    "Listener": (listener, ["Listener"]),
+    "Changes": (changes, ["ChangeListener"]),
 }
 
 _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)

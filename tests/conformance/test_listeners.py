@@ -79,6 +79,8 @@ def test_listener_of_entries_gets_its_own_checks(run):
     """The archive passes those, and the others do not apply."""
     archive = find("archive", quick=True)
     verdicts = {check: run(archive, check).verdict for check in archive.checks()}
-    applied = {check for check in verdicts if verdicts[check] is not Verdict.UNSUPPORTED}
+    applied = {
+        check for check in verdicts if verdicts[check] is not Verdict.UNSUPPORTED
+    }
     assert applied == {"factory_starts_nothing", "works_in_a_member"}
     assert {verdicts[check] for check in applied} == {Verdict.PASS}

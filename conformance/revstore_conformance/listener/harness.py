@@ -25,7 +25,9 @@ class ListenerHarness(PluginUnderTest):
         """Return the flags that the user has set. Raises: UsageError."""
         if unknown := self.subject.options.keys() - self.plugin.flags.keys():
             known = ", ".join(self.plugin.flags)
-            raise UsageError(f"the listener has no flag {min(unknown)!r}; it has {known}")
+            raise UsageError(
+                f"the listener has no flag {min(unknown)!r}; it has {known}"
+            )
         return dict(self.subject.options)
 
     def values(self, directory: Path) -> dict[str, Any]:

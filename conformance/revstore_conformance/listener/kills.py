@@ -31,7 +31,9 @@ def check_kill_at_every_line(harness: ListenerHarness) -> None:
     for directory in sorted(root.iterdir()):
         with harness.started(directory) as listener:
             try:
-                done = expect_cursor(listener, ORDINARY, range(len(ORDINARY) + 1), "F-03")
+                done = expect_cursor(
+                    listener, ORDINARY, range(len(ORDINARY) + 1), "F-03"
+                )
                 expect_contents(listener, ORDINARY[:done], "")
                 for number in range(done, len(ORDINARY)):
                     perform(listener, ORDINARY, number)
@@ -78,7 +80,7 @@ def _run_until(harness: ListenerHarness, directory: Path, last_line: int) -> int
             for number in range(len(ORDINARY)):
                 perform(listener, ORDINARY, number)
     except BaseException as exc:
-        print(summarize(exc), flush=True)
+        os.write(2, f"{summarize(exc)}\n".encode())
         return 1
     return 0
 

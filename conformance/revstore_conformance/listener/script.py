@@ -77,7 +77,9 @@ def expect_cursor(
     return allowed[cursor]
 
 
-def expect_contents(listener: ChangeListener, done: Sequence[Step], clause: str) -> None:
+def expect_contents(
+    listener: ChangeListener, done: Sequence[Step], clause: str
+) -> None:
     """Compare the destination with the result of some steps."""
     pairs = listener.stored_pairs()
     if pairs is not None:

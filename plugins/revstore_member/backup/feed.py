@@ -69,7 +69,9 @@ def start_listeners(replica: Replica, *, is_forced: bool, post: Post) -> None:
         StorageError: the member's data cannot be read.
     """
     values = replica.settings.listener_flags
-    created = {plugin.name: plugin.factory(values) for plugin in enabled_plugins(values)}
+    created = {
+        plugin.name: plugin.factory(values) for plugin in enabled_plugins(values)
+    }
     for name, listener in created.items():
         if isinstance(listener, ChangeListener):
             from revstore_member.changes.follower import Follower

@@ -75,10 +75,9 @@ class Follower(Listener):
         self._submit = submit
         self.ready_timeout_s = listener.ready_timeout_s
         self.drain_timeout_s = listener.drain_timeout_s
-        self._closed = native.Event()
-        self._thread = native.Thread(
-            target=self._run, name=f"revstore-{name}", daemon=True
-        )
+        self._is_closed = False
+        self._pause_ended = native.Event()
+        self._thread_ended = native.Event()
         self._reported_call: float | None = None
         # The listener's thread writes the rest.
         self._stored: Cursor | None = None
@@ -105,7 +104,8 @@ class Follower(Listener):
         self._turn = _turns.setdefault(place, native.Lock())
         self._listener.start(feed)
         self._replica.listeners.on_tick.append(self._report_stall)
-        self._thread.start()
+        name = f"revstore-{self._name}"
+        native.Thread(target=self._run, name=name, daemon=True).start()
 
     def is_ready(self) -> bool:
         # Otherwise the first writes would reach a new listener as state, not as changes.
@@ -165,10 +165,10 @@ class Follower(Listener):
         return False
 
     def close(self) -> None:
-        self._closed.set()
+        self._is_closed = True
+        self._pause_ended.set()
         self._source.unsubscribe()
-        self._thread.join(CLOSE_WAIT_S)
-        if self._thread.is_alive():
+        if not self._thread_ended.wait(CLOSE_WAIT_S):
             LOG.warn("stopping without a listener that is busy", listener=self._name)
 
     # ----- on the listener's thread
@@ -176,16 +176,17 @@ class Follower(Listener):
     def _run(self) -> None:
         self._timed(self._turn.acquire)
         try:
-            while not self._closed.is_set():
+            while not self._is_closed:
                 pause_s = self._attempt()
                 self._is_pausing = True
-                self._closed.wait(pause_s)
+                self._pause_ended.wait(pause_s)
                 self._is_pausing = False
             self._listener.close()
         except Exception:
             LOG.exception("cannot close a listener", listener=self._name)
         finally:
             self._turn.release()
+            self._thread_ended.set()
 
     def _attempt(self) -> float:
         """Deliver changes until something prevents it; return how long to pause."""
@@ -228,7 +229,7 @@ class Follower(Listener):
 
     def _has_turn(self, term: int) -> bool:
         """Return whether the listener may go on from what it has read in this term."""
-        if self._closed.is_set():
+        if self._is_closed:
             return False
         # In any other term, another leader may have moved the cursor.
         has_led = self._feed.is_leader() and self._replica.term == term

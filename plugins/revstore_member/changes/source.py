@@ -104,8 +104,9 @@ class ChangeSource:
         if revision > self._store.history_revision:
             raise errors.FUTURE_REV.fresh()  # A large deletion is still being written.
         events, _ = yield from self._store.read_events(revision, 1, 1)
-        # The first revision has no events, and yields the second one's.
-        if not events or events[-1].revision != revision:
+        # The first revision has no events, and yields the second one's. A jump has only
+        # a placeholder with the empty key, which reads differently once it is flushed.
+        if not events or events[-1].revision != revision or not events[-1].key:
             return checksum(None)
         pair = KeyValue.FromString(events[-1].kv)
         return checksum(make_change(pair, revision, is_deleted=events[-1].deleted))

@@ -3,10 +3,10 @@
 import threading
 
 from msgspec.structs import replace
+from revstore_sqlitefeed.listener import SqliteFeed
 
 from revstore.hookspecs import ListenerPlugin, PluginFlag, hookimpl
 from revstore.interfaces.changes import ChangeListener
-from revstore_sqlitefeed.listener import SqliteFeed
 
 
 class Shared(SqliteFeed):

@@ -18,6 +18,7 @@ from revstore.cli.new_plugin import EXAMPLES, make_repository
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces.backend import Snapshot
 from revstore.plugin.doctor import check_signatures, diagnose
+from revstore.plugin.listing import installed_plugins
 from revstore.plugin.manager import PluginManager
 from tests.support import repository
 from tests.support.repository import REPOSITORY
@@ -38,9 +39,13 @@ def test_new_plugin_works_under_its_own_name(
         assert f"revstore_{EXAMPLES[kind]}" not in f"{file} {file.read_text()}"
         assert f'"{EXAMPLES[kind]}"' not in file.read_text()
     monkeypatch.syspath_prepend(str(folder / "src"))
-    site.distribution(f"revstore-{name}", {name: f"revstore_{name}.plugin"})
+    group = "revstore.listeners" if kind == "listener" else "revstore"
+    assert f"{group}]\n{name} =" in (folder / "pyproject.toml").read_text().replace(
+        '"', ""
+    )
+    site.distribution(f"revstore-{name}", {name: f"revstore_{name}.plugin"}, group)
     manager = PluginManager({})
-    (report,) = [entry for entry in manager.all() if entry.name == name]
+    (report,) = [entry for entry in installed_plugins(manager) if entry.name == name]
     assert (report.kind, diagnose(manager, report)) == (HOOK_KINDS[kind], "")
 
 
@@ -52,7 +57,7 @@ def test_registering_imports_no_driver(kind, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(str(folder / "src"))
     package = f"revstore_{name}."
     plugin = import_module(package + "plugin")
-    getattr(plugin, f"revstore_register_{HOOK_KINDS[kind]}")(PluginManager({}).register)
+    getattr(plugin, f"revstore_register_{HOOK_KINDS[kind]}")([].append)
     loaded = {name for name in sys.modules if name.startswith(package)}
     assert loaded == {package + "declarations", package + "plugin"}
 

@@ -160,7 +160,9 @@ def _describe(settings: MemberSettings) -> dict[str, Any]:
             described[name] = value
         elif name != "data_dir":
             described[name] = _digest(value)
-    described["the archive's settings"] = described.pop("listener_flags")
+    described["the settings of the archive or another listener"] = described.pop(
+        "listener_flags"
+    )
     return described
 
 

@@ -4,9 +4,10 @@ import sqlite3
 import threading
 from contextlib import closing
 
+from revstore_sqlitefeed.listener import SqliteFeed
+
 from revstore.hookspecs import ListenerPlugin, PluginFlag, hookimpl
 from revstore.interfaces.changes import ChangeListener
-from revstore_sqlitefeed.listener import SqliteFeed
 from tests.support.process import wait_for
 
 

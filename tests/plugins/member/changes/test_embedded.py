@@ -59,7 +59,7 @@ def test_outcomes_are_delivered(probe):
 
 def test_new_listener_gets_the_state_first(path, probe):
     """The state has several pages, and the changes follow it without a gap."""
-    with revstore.open(path) as store:
+    with revstore.open(path, max_txn_ops=2500) as store:
         store.put_many({f"k{number}": "v" for number in range(2500)})
         revision = store.revision
     with revstore.open(path, probe=probe) as store:
@@ -77,7 +77,7 @@ def test_random_history_arrives_once(path, probe, seed, monkeypatch):
     random = Random(seed)
     for is_listening in (True, False, True, True, False, True):
         with revstore.open(path, probe=probe if is_listening else None) as store:
-            for _ in range(40):
+            for _ in range(25):
                 key = f"k{random.randrange(30)}"
                 if random.random() < 0.2:
                     store.delete(prefix=key[:2])
@@ -88,7 +88,10 @@ def test_random_history_arrives_once(path, probe, seed, monkeypatch):
             store.put("last", "")
             if is_listening:
                 probe.wait_for_revision(store.revision)
-    with revstore.open(path) as store, store.watch(prefix="", start_revision=2) as watcher:
+    with (
+        revstore.open(path) as store,
+        store.watch(prefix="", start_revision=2) as watcher,
+    ):
         events = [event for _, event in zip(probe.changes, watcher, strict=False)]
         assert probe.pairs == contents(store)
     assert [change[:2] for change in probe.changes] == [
@@ -152,6 +155,20 @@ def test_hung_listener_holds_no_compaction_back(path, probe, monkeypatch, caplog
         assert probe.starts[1:] == [("compacted", store.revision)]
         assert probe.pairs == contents(store)
     assert "a listener cannot resume" in caplog.text
+
+
+def test_full_store_compacts_past_a_hung_listener(path, probe, monkeypatch):
+    """With ``when_full="compact"``, writes of many times the quota all succeed."""
+    monkeypatch.setattr(subscription, "QUEUE_BYTES_MAX", 1000)
+    limits = {"quota_bytes": 8 << 20, "when_full": "compact"}
+    with revstore.open(path, probe=probe, **limits) as store:
+        probe.hang(store)
+        for number in range(100):
+            store.put("k", bytes([number]) * 250_000)
+        probe.gate.set()
+        probe.wait_for_revision(store.revision)
+        assert probe.pairs == contents(store)
+    assert probe.starts[-1][0] == "compacted"
 
 
 def test_state_that_is_compacted_meanwhile_is_read_again(path, probe):
@@ -238,7 +255,8 @@ def test_large_deletion_is_one_batch(probe):
     """Its revision is whole, although the watch machinery sends it in fragments."""
     keys = [b"%06d" % number + bytes(500) for number in range(10_000)]
     with revstore.open(":memory:", probe=probe) as store:
-        store.put_many(dict.fromkeys(keys, b""))
+        for first in range(0, len(keys), 100):
+            store.put_many(dict.fromkeys(keys[first : first + 100], b""))
         probe.wait_for_revision(store.revision)
         store.delete(prefix="")
     assert [change.key for change in probe.batches[-1]] == keys

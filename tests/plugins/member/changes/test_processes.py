@@ -32,7 +32,9 @@ def history(store):
 def test_server_resumes_exactly_after_kills(tmp_path):
     """The feed is ahead of the backend at one start, and behind it at another."""
     feed = tmp_path / "feed.db"
-    with start_server("lmdb", tmp_path / "data", sqlitefeed=feed) as server:
+    with start_server(
+        "lmdb", tmp_path / "data", sqlitefeed=feed, max_txn_ops=3000
+    ) as server:
         for is_ahead in (True, False):
             with revstore.connect(server.url, timeout_s=60) as client:
                 for number in range(60):
@@ -82,7 +84,8 @@ def test_cluster(tmp_path):
         wait_for_feed(returned, last)
         pairs = "SELECT * FROM pairs ORDER BY key"
         assert query(returned, pairs) == query(shared, pairs)
-        print(fed_reasons(returned), "snapshot" in leader.run_log_text)
+        assert fed_reasons(returned) == ["new", "compacted"]
+        assert "applied snapshot" in leader.run_log_text
 
 
 def test_shared_store_changes_owner(tmp_path):
