@@ -13,6 +13,7 @@ from revstore_library.embedded.sync import EmbeddedStore
 from revstore_library.store.rows import Rows
 from revstore_library.store.sync.lease import Lease
 from revstore_library.store.sync.store import Store, TypedStore, View
+from revstore_library.store.sync.transaction import Transaction
 from revstore_library.store.sync.watch import Watcher
 from revstore_library.store.txn import Compare, Delete, Get, Operation, Put, Txn
 from revstore_library.store.values import (
@@ -54,6 +55,7 @@ __all__ = [
     "SharedStore",
     "Store",
     "StoreSize",
+    "Transaction",
     "Txn",
     "TxnResult",
     "TypedStore",

@@ -6,6 +6,7 @@ from revstore_library.embedded.open_aio import open_store as open
 from revstore_library.embedded.sharing.aio import AsyncSharedStore
 from revstore_library.store.aio.lease import AsyncLease
 from revstore_library.store.aio.store import AsyncStore, AsyncTypedStore, AsyncView
+from revstore_library.store.aio.transaction import AsyncTransaction
 from revstore_library.store.aio.watch import AsyncWatcher
 from revstore_library.store.rows import AsyncRows
 
@@ -16,6 +17,7 @@ __all__ = [
     "AsyncRows",
     "AsyncSharedStore",
     "AsyncStore",
+    "AsyncTransaction",
     "AsyncTypedStore",
     "AsyncView",
     "AsyncWatcher",

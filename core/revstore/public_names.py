@@ -29,6 +29,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore_library.store.rows": "Rows",
         "revstore_library.store.sync.lease": "Lease",
         "revstore_library.store.sync.store": "Store TypedStore View",
+        "revstore_library.store.sync.transaction": "Transaction",
         "revstore_library.store.sync.watch": "Watcher",
         "revstore_library.store.txn": "Compare Delete Get Operation Put Txn",
         "revstore_library.store.values": """
@@ -62,6 +63,7 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore_library.embedded.sharing.aio": "AsyncSharedStore",
         "revstore_library.store.aio.lease": "AsyncLease",
         "revstore_library.store.aio.store": "AsyncStore AsyncTypedStore AsyncView",
+        "revstore_library.store.aio.transaction": "AsyncTransaction",
         "revstore_library.store.aio.watch": "AsyncWatcher",
         "revstore_library.store.rows": "AsyncRows",
     },

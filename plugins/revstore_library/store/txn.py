@@ -151,6 +151,9 @@ class Compare(msgspec.Struct, Generic[W_co], frozen=True):
         return replace(self, key=key, range_end=range_end)
 
 
+Guard = Compare[T] | Sequence[Compare[T]]
+"""Conditions that must be true when a transaction's function is committed."""
+
 TARGETS = {
     "version": rpc_pb2.Compare.VERSION,
     "create_revision": rpc_pb2.Compare.CREATE,

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, Generic, SupportsIndex, overload
 
 from msgspec import UNSET
 
@@ -15,7 +22,7 @@ from revstore.common.paths import AnyPath
 from revstore.errors import UsageError
 from revstore.proto import rpc_pb2
 from revstore_library.store import calls
-from revstore_library.store.aio.connection import AsyncConnection
+from revstore_library.store.aio.connection import AsyncAccess, AsyncConnection
 from revstore_library.store.aio.expiry import (
     call_with_ttls,
     check_renewable,
@@ -36,7 +43,7 @@ from revstore_library.store.arguments import (
 from revstore_library.store.codec_interface import Codec
 from revstore_library.store.conversion import BYTES, CodecConverter, Converter
 from revstore_library.store.rows import AsyncRows, Block
-from revstore_library.store.txn import Compare, ExpiringPuts, Operation, Put
+from revstore_library.store.txn import Compare, ExpiringPuts, Guard, Operation, Put
 from revstore_library.store.values import (
     DeleteResult,
     HashResult,
@@ -54,6 +61,9 @@ from revstore_library.store.values import (
     to_bytes,
     to_key,
 )
+
+if TYPE_CHECKING:
+    from revstore_library.store.aio.transaction import AsyncTransaction
 
 PROGRESS_RETRY_S = 0.05
 """Interval between progress requests; etcd ignores them until a watch catches up."""
@@ -250,7 +260,7 @@ class AsyncView(Generic[V]):
         return events_table([event async for event in events], self._converter.codec)
 
 
-class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
+class AsyncBaseStore(AsyncView[V], AsyncAccess[V, W], AsyncClosing):
     """Base class of ``AsyncStore`` and ``AsyncTypedStore``."""
 
     @property
@@ -428,6 +438,73 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         if expiring:
             return await call_with_ttls(self._connection, call, expiring)
         return await self._connection.call(call)
+
+    async def transact(
+        self,
+        function: Callable[[AsyncTransaction[V, W]], Coroutine[Any, Any, T]],
+        *,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> T:
+        """Call ``function(transaction)`` as one serializable step; return its result.
+
+        If another writer changes what the function has read, it is called again, so it
+        should have no other effects. If it raises an exception, nothing is written.
+        ``guard`` has conditions that must be true too, such as a lock's ``holds``.
+
+        Raises:
+            GuardFailedError: a guard was false.
+            ConflictError: there were still conflicts after ``timeout_s``.
+            OutcomeUnknown: the writes take effect once or not at all.
+            LimitError: it writes, and uses more keys than ``max_txn_ops``.
+        """
+        # Imported here, because many programs need none.
+        from revstore_library.store.aio.transaction import transact
+
+        return await transact(self, function, guard, timeout_s)
+
+    @overload
+    async def update(
+        self,
+        key: Key,
+        function: Callable[[V | None], W],
+        *,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V: ...
+    @overload
+    async def update(
+        self,
+        key: Key,
+        function: Callable[[V], W],
+        *,
+        default: V,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V: ...
+    async def update(
+        self,
+        key: Key,
+        function: Callable[[Any], W],
+        *,
+        default: V | None = None,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V:
+        """Replace a key's value with ``function(value)``, and return the new value.
+
+        If the key does not exist, the function gets ``default``. Unless ``ttl_s`` sets
+        a new deadline, the key keeps its deadline or lease, and an unchanged value is
+        not written. The other arguments and the errors are those of ``transact``.
+        """
+        from revstore_library.store.aio.transaction import make_update
+
+        return await self.transact(
+            make_update(key, function, default, ttl_s), guard=guard, timeout_s=timeout_s
+        )
 
     async def compact(
         self, revision: int | None = None, *, physical: bool = False

@@ -5,16 +5,16 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 from revstore.common.paths import AnyPath
 from revstore.proto import rpc_pb2
 from revstore_library.store import calls
 from revstore_library.store.calls import Call
-from revstore_library.store.conversion import BYTES
+from revstore_library.store.conversion import BYTES, Converter
 from revstore_library.store.known_leases import Claim, KnownLeases
 from revstore_library.store.rows import Block
-from revstore_library.store.values import KeyValue
+from revstore_library.store.values import KeyValue, V, W
 from revstore_library.store.watch_cursor import WatchItem
 
 T = TypeVar("T")
@@ -178,3 +178,10 @@ class Connection(ABC):
     @abstractmethod
     def close(self) -> None:
         """Close the connection. Idempotent."""
+
+
+class Access(Generic[V, W]):
+    """A store as its parts see it: values are read as ``V``, and written as ``W``."""
+
+    _connection: Connection
+    _converter: Converter[V]

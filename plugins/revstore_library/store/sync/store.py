@@ -3,10 +3,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, Generic, SupportsIndex, overload
 
 from msgspec import UNSET
 
@@ -27,7 +33,7 @@ from revstore_library.store.arguments import (
 from revstore_library.store.codec_interface import Codec
 from revstore_library.store.conversion import BYTES, CodecConverter, Converter
 from revstore_library.store.rows import Block, Rows
-from revstore_library.store.sync.connection import Connection
+from revstore_library.store.sync.connection import Access, Connection
 from revstore_library.store.sync.expiry import (
     call_with_ttls,
     check_renewable,
@@ -37,7 +43,7 @@ from revstore_library.store.sync.expiry import (
 )
 from revstore_library.store.sync.lease import Lease, renew
 from revstore_library.store.sync.watch import Watcher
-from revstore_library.store.txn import Compare, ExpiringPuts, Operation, Put
+from revstore_library.store.txn import Compare, ExpiringPuts, Guard, Operation, Put
 from revstore_library.store.values import (
     DeleteResult,
     HashResult,
@@ -55,6 +61,9 @@ from revstore_library.store.values import (
     to_bytes,
     to_key,
 )
+
+if TYPE_CHECKING:
+    from revstore_library.store.sync.transaction import Transaction
 
 PROGRESS_RETRY_S = 0.05
 """Interval between progress requests; etcd ignores them until a watch catches up."""
@@ -251,7 +260,7 @@ class View(Generic[V]):
         return events_table(list(events), self._converter.codec)
 
 
-class BaseStore(View[V], Closing, Generic[V, W]):
+class BaseStore(View[V], Access[V, W], Closing):
     """Base class of ``Store`` and ``TypedStore``."""
 
     @property
@@ -427,6 +436,73 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         if expiring:
             return call_with_ttls(self._connection, call, expiring)
         return self._connection.call(call)
+
+    def transact(
+        self,
+        function: Callable[[Transaction[V, W]], T],
+        *,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> T:
+        """Call ``function(transaction)`` as one serializable step; return its result.
+
+        If another writer changes what the function has read, it is called again, so it
+        should have no other effects. If it raises an exception, nothing is written.
+        ``guard`` has conditions that must be true too, such as a lock's ``holds``.
+
+        Raises:
+            GuardFailedError: a guard was false.
+            ConflictError: there were still conflicts after ``timeout_s``.
+            OutcomeUnknown: the writes take effect once or not at all.
+            LimitError: it writes, and uses more keys than ``max_txn_ops``.
+        """
+        # Imported here, because many programs need none.
+        from revstore_library.store.sync.transaction import transact
+
+        return transact(self, function, guard, timeout_s)
+
+    @overload
+    def update(
+        self,
+        key: Key,
+        function: Callable[[V | None], W],
+        *,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V: ...
+    @overload
+    def update(
+        self,
+        key: Key,
+        function: Callable[[V], W],
+        *,
+        default: V,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V: ...
+    def update(
+        self,
+        key: Key,
+        function: Callable[[Any], W],
+        *,
+        default: V | None = None,
+        ttl_s: float | None = None,
+        guard: Guard[W] = (),
+        timeout_s: float | None = None,
+    ) -> V:
+        """Replace a key's value with ``function(value)``, and return the new value.
+
+        If the key does not exist, the function gets ``default``. Unless ``ttl_s`` sets
+        a new deadline, the key keeps its deadline or lease, and an unchanged value is
+        not written. The other arguments and the errors are those of ``transact``.
+        """
+        from revstore_library.store.sync.transaction import make_update
+
+        return self.transact(
+            make_update(key, function, default, ttl_s), guard=guard, timeout_s=timeout_s
+        )
 
     def compact(self, revision: int | None = None, *, physical: bool = False) -> None:
         """Discard the history before a revision; current values are kept.

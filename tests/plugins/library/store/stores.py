@@ -104,3 +104,20 @@ def make_recipe(name: str, store: Any, *args: Any, **kwargs: Any) -> Any:
         is_lock = isinstance(recipe, recipes.Lock)
         return LockAdapter(recipe) if is_lock else as_async(recipe)
     return getattr(recipes, f"Async{name}")(store, *args, **kwargs)
+
+
+def unwrapped(value: Any) -> Any:
+    """Return the library's own object, to pass to one of its methods."""
+    return value.inner if isinstance(value, AsyncAdapter | LockAdapter) else value
+
+
+def as_function(store: Any, function: Callable[[Any], Awaitable[Any]]) -> Any:
+    """Return a coroutine function as the kind of function that the store calls."""
+    if not isinstance(store, AsyncAdapter):
+        return function
+    loop = asyncio.get_running_loop()
+
+    async def call(argument: Any) -> Any:
+        return await function(as_async(argument))
+
+    return lambda each: asyncio.run_coroutine_threadsafe(call(each), loop).result()

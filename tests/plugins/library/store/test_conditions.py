@@ -27,8 +27,8 @@ def test_bad_deletions(revstore_store):
         revstore_store.delete(prefix="a", if_revision=revision)
     with pytest.raises(UsageError, match="if_revision must be"):
         revstore_store.delete("a", if_revision=None)
+    numbers = revstore_store.with_codec(Json(int))
     with pytest.raises(CodecError, match="took effect") as error:
-        numbers = revstore_store.with_codec(Json(int))
         numbers.delete("a", if_revision=revision, prev_kv=True)
     assert error.value.result.deleted == 1
 

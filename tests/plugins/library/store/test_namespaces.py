@@ -6,13 +6,13 @@ import pickle
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from revstore_library.store.sync.namespace import NamespaceConnection
 
 import revstore
 from revstore import Compare, Delete, Get, Put, Txn
 from revstore.codecs import Json, Text
 from revstore.errors import ApiError, CodecError, UsageError
 from revstore_library.store.sync.connection import Connection
+from revstore_library.store.sync.namespace import NamespaceConnection
 from tests.plugins.library.store.stores import make_recipe
 
 WAIT_S = 20.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from random import SystemRandom
 from typing import Any
 
@@ -16,6 +15,7 @@ from revstore.errors import (
 )
 from revstore_library.store import calls
 from revstore_library.store.aio.lease import AsyncLease
+from revstore_library.store.aio.repeating import send_until_known
 from revstore_library.store.aio.store import AsyncBaseStore, AsyncStore
 from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.background import AsyncFlow
@@ -69,16 +69,7 @@ async def write_once(
     Raises:
         OutcomeUnknown: a response was lost, and repeating did not settle the outcome.
     """
-    try:
-        return await store.txn(compare, writes)
-    except OutcomeUnknown as unknown:
-        if unknown.code != errors.Code.DEADLINE_EXCEEDED:
-            # Any other error would tell the caller that nothing was written.
-            with suppress(errors.RevstoreError):
-                result = await store.txn(compare, writes)
-                if result.succeeded:
-                    return result
-        raise
+    return await send_until_known(lambda: store.txn(compare, writes))
 
 
 def is_outage(error: BaseException) -> bool:

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from random import SystemRandom
 from typing import Any
 
@@ -19,6 +18,7 @@ from revstore_library.store import calls
 from revstore_library.store.arguments import deadline_after, time_left
 from revstore_library.store.background import Flow
 from revstore_library.store.sync.lease import Lease
+from revstore_library.store.sync.repeating import send_until_known
 from revstore_library.store.sync.store import BaseStore, Store
 from revstore_library.store.ttl_leases import CLAIM_IDS
 from revstore_library.store.txn import Compare, Operation
@@ -70,16 +70,7 @@ def write_once(
     Raises:
         OutcomeUnknown: a response was lost, and repeating did not settle the outcome.
     """
-    try:
-        return store.txn(compare, writes)
-    except OutcomeUnknown as unknown:
-        if unknown.code != errors.Code.DEADLINE_EXCEEDED:
-            # Any other error would tell the caller that nothing was written.
-            with suppress(errors.RevstoreError):
-                result = store.txn(compare, writes)
-                if result.succeeded:
-                    return result
-        raise
+    return send_until_known(lambda: store.txn(compare, writes))
 
 
 def is_outage(error: BaseException) -> bool:
