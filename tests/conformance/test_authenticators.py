@@ -88,3 +88,11 @@ def test_checks_need_an_account(run, monkeypatch):
     outcome = run("Correct", "wrong_password")
     assert outcome.verdict is Verdict.NOT_RUN
     assert VARIABLE in outcome.reason
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_missing_option_is_not_a_failure(run, check):
+    """The report says what to pass."""
+    outcome = run("NeedsAnOption", check)
+    assert outcome.verdict is Verdict.NOT_RUN
+    assert "it needs a url" in outcome.reason

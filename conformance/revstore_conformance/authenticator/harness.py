@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
+from revstore.errors import ConfigError
 from revstore.interfaces.authenticator import Authenticator, Identity
 from revstore_conformance.failures import ClauseError, NotRun
 from revstore_conformance.harness import PluginUnderTest
@@ -34,7 +35,10 @@ class AuthenticatorHarness(PluginUnderTest):
 
     def make(self) -> Authenticator:
         # Not ``instantiate``, whose record of the calls would put passwords in reports.
-        authenticator = self.plugin.factory(self.plugin_options())
+        try:
+            authenticator = self.plugin.factory(self.plugin_options())
+        except ConfigError as error:
+            raise NotRun(f"{error}; pass it with --option") from error
         if not isinstance(authenticator, Authenticator):
             found = f"the factory returned a {type(authenticator).__name__}"
             raise ClauseError(found, "an Authenticator")

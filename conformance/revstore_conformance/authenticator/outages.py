@@ -23,6 +23,7 @@ MARKED_PASSWORD = "marked-password-4711"
 
 def check_starts_without_its_service(harness: AuthenticatorHarness) -> None:
     """A-05: the factory succeeds while every connection is refused."""
+    harness.make()  # A mistake in the options is no fault of the plugin's.
     with _refusing_connections():
         try:
             harness.make()

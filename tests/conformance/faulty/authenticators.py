@@ -12,7 +12,7 @@ from itertools import count
 
 import msgspec
 
-from revstore.errors import Unavailable
+from revstore.errors import ConfigError, Unavailable
 from revstore.hookspecs import AuthenticatorPlugin
 from revstore.interfaces.authenticator import Authenticator, Identity
 
@@ -52,6 +52,11 @@ class Correct(Authenticator):
 class WithoutService(Correct):
     def connect(self):
         pass
+
+
+class NeedsAnOption(Correct):
+    def __init__(self, options):
+        raise ConfigError("it needs a url")
 
 
 class ReturnsTheUser(Correct):

@@ -62,7 +62,10 @@ class ServerConfig:
         "tcp", "Transport plugin for connections between members.", Format.PLUGIN
     )
     policy: tuple[str, ...] = PLUGINS(
-        (), "Policy plugins, each of which may refuse a write.", Format.PLUGINS
+        (),
+        "Policy plugins, each of which may refuse a write.",
+        Format.PLUGINS,
+        protection=Protection.PLUGINS,
     )
     authenticator: str = PLUGINS(
         "",
@@ -79,6 +82,7 @@ class ServerConfig:
         (),
         "Layer plugins, which change values on their way to the backend and the log.",
         Format.PLUGINS,
+        protection=Protection.PLUGINS,
     )
     profile: str = PLUGINS(
         "",

@@ -149,6 +149,8 @@ def _is_in_effect(name: str, wanted: Any, config: ConfigBuilder) -> bool:
     protection = config.settings[name].protection
     if protection in (Protection.WHEN_ON, Protection.KEY_PAIR):
         return bool(actual)
+    if protection is Protection.PLUGINS:
+        return set(wanted) <= set(actual)
     if protection is Protection.WHEN_OFF:
         return not actual
     if name in _AUTO_TLS:

@@ -21,13 +21,15 @@ HTTP_SETTINGS = ("cors", "host-whitelist", "enable-grpc-gateway")
 def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
     """Return any problems with the selected plugins or their options.
 
-    This imports the plugin modules, but not their drivers.
+    This imports the plugin modules, but no driver except an authenticator's.
     """
     config = loaded.config
     problems = []
     for flag, kind, name, options in loaded.selected_plugins():
         try:
             manager.convert_options(kind, name, options)
+            if kind == "authenticator":
+                manager.make_authenticator(name, options)  # It connects to nothing.
         except PluginError as exc:
             problems.append(f"{loaded.origins[flag]}: {exc}")
         except ConfigError as exc:

@@ -35,6 +35,7 @@ class Protection(StrEnum):
 
     RESTRICTION = "allows more when it is empty"
     KEY_PAIR = "is half of a certificate and its key"
+    PLUGINS = "names plugins, each of which may protect"
     WHEN_ON = "is a switch that protects when it is true"
     WHEN_OFF = "is a switch that protects when it is false"
 

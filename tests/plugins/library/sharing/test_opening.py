@@ -43,6 +43,7 @@ def test_any_path_works(tmp_path, monkeypatch, name, has_proc):
         ({}, r"max_txn_ops \(500, not 128\)"),
         ({"backend": "memory"}, r"backend \('lmdb', not 'memory'\)"),
         ({"wal_options": {"unsafe_no_fsync": True}}, "wal_options"),
+        ({"policy": "other"}, "policy"),
     ],
 )
 def test_conflicting_settings(tmp_path, options, text):
