@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from revstore.cli.plugin_options import GivenOptions
 from revstore.errors import RevstoreError, UsageError
 from revstore.plugin.descriptors import options_to_try
 from revstore.plugin.manager import PluginManager
@@ -75,6 +76,7 @@ class Advisor:
         directory: Path | None = None,
         disk: Disk = LOCAL,
         volumes: Volumes | None = None,
+        given: GivenOptions | None = None,
     ) -> None:
         names = list(dict.fromkeys(backends)) or backends_on_disk()
         if all(map(is_reference, names)):
@@ -86,7 +88,8 @@ class Advisor:
         self.run = Run({})
         # A tie goes to the first, so that it causes no conversion.
         self._subjects = sorted(
-            parse_subjects(names, level), key=lambda s: s.backend != workload.runs_on
+            parse_subjects(names, level, given=given),
+            key=lambda s: s.backend != workload.runs_on,
         )
         # Before any measuring, so that a plugin's mistake costs no time.
         self._variants = {s.name: list(variants(s, workload)) for s in self._subjects}

@@ -12,13 +12,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from revstore.cli.plugin_options import GivenOptions
 from revstore.common.durations import parse_duration
 from revstore.errors import UsageError
 from revstore.interfaces.backend import Durability
 from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
-from revstore_bench.parts import CONSENSUS, WAL, Part, parse_part, split_options
+from revstore_bench.parts import CONSENSUS, ROLES, WAL, Part, parse_part, split_options
 from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
@@ -169,9 +170,18 @@ def _toml_value(section: str, name: str, text: str) -> str:
     if plugin := section.partition(".")[2]:
         kind: Kind = "wal" if section.startswith("wal.") else "backend"
         parsed = PluginManager().convert_options(kind, plugin, {name: OptionText(text)})
-        shown = {name: getattr(parsed, name.replace("-", "_"))}
+        shown = {name: text if "." in name else getattr(parsed, name.replace("-", "_"))}
         value = PluginManager().redact_options(kind, plugin, shown)[name]
-    return json.dumps(value, default=str)
+    return _inline_toml(msgspec.to_builtins(value, enc_hook=str))
+
+
+def _inline_toml(value: object) -> str:
+    if isinstance(value, dict):
+        entries = (f"{json.dumps(k)} = {_inline_toml(v)}" for k, v in value.items())
+        return f"{{{', '.join(entries)}}}"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(_inline_toml, value))}]"
+    return json.dumps(value)
 
 
 def backends_on_disk() -> list[str]:
@@ -235,11 +245,15 @@ def _with_parts(
 
 
 def parse_subjects(
-    names: Sequence[str], level: str, parts: Mapping[str, Sequence[str]] | None = None
+    names: Sequence[str],
+    level: str,
+    parts: Mapping[str, Sequence[str]] | None = None,
+    given: GivenOptions | None = None,
 ) -> list[Subject]:
     """Parse subjects and check that they can run at ``level``.
 
-    ``parts`` lists the plugins to try with each backend, by their role.
+    ``parts`` lists the plugins to try with each backend, by their role. An option in
+    a name outranks the same one in ``given``.
     """
     subjects: list[Subject] = []
     public_names: list[str] = []
@@ -252,5 +266,34 @@ def parse_subjects(
             raise UsageError(f"{subject.backend} is not a server")
         if subject.backend == ETCD and level == EMBEDDED:
             raise UsageError("etcd requires --as server")
-        subjects.append(subject)
+        is_revstore = subject.backend not in (*RAW, ETCD)
+        subjects.append(
+            _with_given(subject, given) if given and is_revstore else subject
+        )
+    if given:
+        given.check_used()
     return subjects
+
+
+def _with_given(subject: Subject, given: GivenOptions) -> Subject:
+    """Add the options from the file, the variables and ``--set``."""
+    options = given.texts_of("backend", subject.backend)
+    for name, text in given.texts_of("wal", subject.wal.name).items():
+        options[f"wal.{name}"] = text
+    parts = {
+        role: replace(
+            part, options=given.texts_of(ROLES[role], part.name) | part.options
+        )
+        for role, part in subject.parts.items()
+        if role != WAL
+    }
+    subject = replace(
+        subject, options=options | subject.options, parts=subject.parts | parts
+    )
+    plugins = PluginManager()
+    plugins.convert_options(
+        "backend", subject.backend, subject.arguments()["backend_options"]
+    )
+    for part in (subject.wal, *parts.values()):
+        plugins.convert_options(ROLES[part.role], part.name, part.typed_options)
+    return subject

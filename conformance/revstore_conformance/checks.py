@@ -20,7 +20,7 @@ from reprlib import Repr
 from msgspec.structs import replace
 
 from revstore_conformance.causes import CAUSES
-from revstore_conformance.deadline import CallTimeoutError, run_with_deadline
+from revstore_conformance.deadline import MORE_TIME, CallTimeoutError, run_with_deadline
 from revstore_conformance.failures import (
     ClauseError,
     NotRun,
@@ -71,6 +71,8 @@ def run_check(check: Check, harness: PluginUnderTest, reraise: bool = False) -> 
         if not error.is_idle:
             outcome = replace(outcome, clauses=(harness.hang_clause,))
             explanation = replace(explanation, cause=CAUSES[harness.hang_clause])
+        cause = f"{MORE_TIME}; if it never finishes, {explanation.cause}"
+        explanation = replace(explanation, cause=f"a slow call or a stuck one; {cause}")
     elif not explanation.steps and outcome.seconds <= RERUN_S_MAX:
         explanation = replace(explanation, steps=_record_steps(check, harness))
     if explanation.location:
@@ -112,7 +114,11 @@ def keeping_comparison() -> Iterator[None]:
 
 
 def _attempt(check: Check, harness: PluginUnderTest) -> BaseException | None:
-    error = run_with_deadline(lambda: harness.perform(check), harness.call_timeout_s)
+    def perform() -> None:
+        harness.prepare()
+        harness.perform(check)
+
+    error = run_with_deadline(perform, harness.call_timeout_s)
     if isinstance(error, CallTimeoutError):
         harness.abandon()
     return error

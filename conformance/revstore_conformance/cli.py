@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import sys
 import time
@@ -11,12 +12,16 @@ from pathlib import Path
 from threading import current_thread, main_thread
 
 import click
+from msgspec.structs import replace
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore.plugin.descriptors import check_option_uses
 from revstore_conformance.harness import find
 from revstore_conformance.html_report import to_html
 from revstore_conformance.report import make_report
 from revstore_conformance.runner import Runner
+
+CALL_TIMEOUT_S_MAX = 86_400
 
 
 @click.group()
@@ -32,7 +37,7 @@ def conformance() -> None:
     "options",
     multiple=True,
     metavar="KEY=VALUE",
-    help="Set a plugin option.",
+    help="Short for --set NAME.KEY=VALUE.",
 )
 @click.option(
     "--report",
@@ -54,8 +59,18 @@ def conformance() -> None:
     help="Time limit for the whole run [default: 285, or 12 with --quick, once a "
     "check has failed].",
 )
+@click.option(
+    "--call-timeout",
+    "call_timeout_s",
+    default=0.0,
+    metavar="SECONDS",
+    help="Time limit for one call to the plugin; the other limits grow with it "
+    "[default: 30, or 4 with --quick].",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
+@takes_plugin_options
 def run(
+    given: GivenOptions,
     name: str,
     quick: bool,
     options: tuple[str, ...],
@@ -64,21 +79,28 @@ def run(
     seed: int,
     jobs: int,
     timeout_s: float,
+    call_timeout_s: float,
     as_json: bool,
 ) -> int:
     """Run the conformance checks on the installed plugin NAME.
 
     The verdict is PASS if every clause passes or is declared unsupported; otherwise the
     exit code is 1. Use KIND:NAME if plugins of different kinds share a name.
+
+    In an option's value, {store} stands for a name that differs for each test store.
     """
-    if malformed := [option for option in options if "=" not in option]:
-        raise click.BadParameter(f"{malformed[0]!r} is not KEY=VALUE")
     if jobs < 1:
         raise click.BadParameter("must be at least 1", param_hint="--jobs")
     if not timeout_s >= 0:  # Also refuses NaN.
         raise click.BadParameter("must be a positive number", param_hint="--timeout")
-    values = dict(option.split("=", 1) for option in options)
-    subject = find(name, options=values, seed=seed, quick=quick)
+    if not 0 <= call_timeout_s <= CALL_TIMEOUT_S_MAX:
+        text = f"must be a positive number up to {CALL_TIMEOUT_S_MAX}"
+        raise click.BadParameter(text, param_hint="--call-timeout")
+    subject = find(name, seed=seed, quick=quick, call_timeout_s=call_timeout_s)
+    values = given.of(subject.kind, subject.name, options)
+    # The workers get them as JSON, which has neither dates nor kinds of text.
+    subject = replace(subject, options=json.loads(json.dumps(values, default=str)))
+    given.check_used()
     check_option_uses(subject.descriptor())
     # Validate the options now, so that a typo is not blamed on the plugin.
     subject.harness(Path()).plugin_options()

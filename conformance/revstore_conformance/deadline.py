@@ -24,6 +24,7 @@ T = TypeVar("T")
 
 TIMED_OUT = "within the time limit of"
 """Appears in every ``CallTimeoutError`` message."""
+MORE_TIME = "if the plugin is only slow, raise --call-timeout"
 BUSY_FACTOR = 3
 """Timeout multiplier for a call that is using the CPU or waiting for the disk."""
 _SAMPLES = 20
@@ -125,9 +126,18 @@ def _position(thread: threading.Thread) -> object:
     Activity inside that call is ignored, since retrying forever is a hang too.
     """
     stack = _stack(thread)
-    callees = [id(frame) for frame in takewhile(lambda f: not in_suite(f), stack)]
+    for callee in list(takewhile(lambda f: not in_suite(f), stack))[-1:]:
+        # The calls of a loop get frames at the same address, so mark each one. Keeping
+        # the frame instead would keep its variables alive, which looks like a leak.
+        if callee.f_trace is not _seen:
+            callee.f_trace = _seen
+            note_progress()
     calls = [(id(frame), frame.f_lasti) for frame in stack if in_suite(frame)]
-    return _progress[0], callees[-1:], calls
+    return _progress[0], calls
+
+
+def _seen(*_: object) -> None:
+    """Marks a frame. Python calls it only under a debugger."""
 
 
 def _first_suite_line(frames: Iterable[FrameType]) -> str:

@@ -30,6 +30,7 @@ from revstore.errors import ApiError, TransportError, Unavailable
 from revstore.hookspecs import API_VERSION, hookimpl
 from revstore.interfaces.channel import ChannelOptions
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.options import as_text
 from revstore.redaction import redact
 from revstore_conformance.harness import MemberSetup, PluginUnderTest
 from revstore_library.client.aio import AsyncClient
@@ -114,9 +115,9 @@ class ForkedMember:
         os.waitpid(self._pid, 0)
         self._pid = 0
 
-    async def stop(self) -> None:
+    async def stop(self, wait_s: float) -> None:
         os.kill(self._pid, signal.SIGTERM)
-        deadline = time.monotonic() + WAIT_S
+        deadline = time.monotonic() + wait_s
         while (status := self._poll()) is None:
             assert time.monotonic() < deadline, f"{self.name} did not stop"
             await asyncio.sleep(POLL_S)
@@ -147,13 +148,16 @@ class Script:
         self._members = [ForkedMember(root / name, self._setup) for name in names]
         self._expected: dict[bytes, bytes] = {}
         self._client: AsyncClient
-        options, name = harness.subject.options, harness.subject.name
+        self._wait_s = harness.subject.stretch(WAIT_S)
         flags = [*FLAGS, *self._setup.flags]
-        flags += [f"--set={name}.{key}={value}" for key, value in options.items()]
         peers = ",".join(f"{member.name}={member.peer_url}" for member in self._members)
         pipes: list[int] = []
         for member in self._members * 2:
-            member.fork([*flags, f"--initial-cluster={peers}"], pipes)
+            options = [
+                f"--set={harness.subject.kind}.{harness.subject.name}.{key}={as_text(value)}"
+                for key, value in harness.member_options(root / member.name).items()
+            ]
+            member.fork([*flags, *options, f"--initial-cluster={peers}"], pipes)
 
     async def run(self) -> None:
         for member in self._members:
@@ -166,7 +170,7 @@ class Script:
                 member.start()
             await self._connect(self._check_restart)
         for member in self._members:
-            await member.stop()
+            await member.stop(self._wait_s)
 
     async def _connect(self, steps: Callable[[], Awaitable[None]]) -> None:
         open_channel = None
@@ -176,7 +180,10 @@ class Script:
             open_channel = partial(transport.open_channel, options=options)
         urls = [member.url for member in self._members]
         async with revstore.aio.connect(
-            urls, open_channel=open_channel, wait=False, timeout_s=3.0
+            urls,
+            open_channel=open_channel,
+            wait=False,
+            timeout_s=self._harness.subject.stretch(3.0),
         ) as self._client:
             for url in urls:
                 await self._retry(
@@ -195,7 +202,7 @@ class Script:
         watched = {}
         async with self._client.watch(prefix="key/", start_revision=first) as watcher:
             for revision in range(first, last + 1):
-                event = await watcher.next_event(WAIT_S)
+                event = await watcher.next_event(self._wait_s)
                 assert event, f"a watch did not deliver revision {revision}"
                 assert event.revision == revision, (
                     f"a watch skipped revision {revision}"
@@ -246,7 +253,7 @@ class Script:
 
     async def _retry(self, step: str, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call while the members start or elect a leader."""
-        deadline = time.monotonic() + WAIT_S
+        deadline = time.monotonic() + self._wait_s
         while True:
             for member in self._members:
                 member.check_running()

@@ -34,7 +34,10 @@ class ClauseError(AssertionError):
         self.clause = clause
 
 
-def child_error(output: str) -> ClauseError:
+def child_error(output: str) -> ClauseError | NotRun:
+    """Return the verdict that a failed child process has printed with ``summarize``."""
+    if stopped := re.search(rf"^{NotRun.__name__}: (.*)", output, re.MULTILINE):
+        return NotRun(stopped[1])
     return ClauseError(output.strip()[-2000:] or "the child process died unexpectedly")
 
 

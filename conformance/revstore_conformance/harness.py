@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
+import secrets
+import shlex
 import signal
 import subprocess
 import sys
@@ -26,8 +29,12 @@ from revstore.interfaces import channel, external_log, peers
 from revstore.plugin.descriptors import small_options
 from revstore.plugin.listing import installed_plugins
 from revstore.plugin.manager import PluginManager
-from revstore.plugin.options import OptionText, convert_options, redact_options
-from revstore_conformance.failures import Unsupported, child_error, summarize
+from revstore.plugin.options import as_text, convert_options, mark_texts, redact_options
+from revstore.plugin.scratch_stores import ADVICE, with_store
+from revstore.redaction import REDACTED
+from revstore_conformance.deadline import note_progress
+from revstore_conformance.failures import NotRun, Unsupported, child_error, summarize
+from revstore_conformance.first_look import FirstLook
 from revstore_conformance.recorder import recordable
 from revstore_conformance.reference import clauses
 from revstore_conformance.system_calls import (
@@ -43,7 +50,10 @@ ChildTask = tuple[Callable[..., None], *tuple[int, ...]]
 QUICK_DIVISOR = 10
 TIMEOUT_AFTER_HANG_S = 5.0
 """Call timeout once a plugin has hung, so that the rest of its run fails quickly."""
+QUICK_CALL_TIMEOUT_S = 4.0
 _hung_plugins: set[tuple[str, str]] = set()
+_first_looks: dict[tuple[object, str], FirstLook] = {}
+"""By factory and options, since a worker runs many checks on one plugin."""
 
 
 class Subject(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,6 +70,12 @@ class Subject(msgspec.Struct, frozen=True, kw_only=True):
     seed: int = 0
     quick: bool = False
     """Run every check, but with fewer kills, power failures, examples and rows."""
+    call_timeout_s: float = 0.0
+    """The time that one call may take; 0 for the default."""
+
+    def stretch(self, limit_s: float) -> float:
+        """Return a time limit, lengthened in proportion to ``call_timeout_s``."""
+        return limit_s * max(1.0, self.call_timeout_s / QUICK_CALL_TIMEOUT_S)
 
     def checks(self) -> dict[str, Check]:
         return {short_name(check): check for check in load_suite(self.kind).CHECKS}
@@ -87,7 +103,10 @@ class Subject(msgspec.Struct, frozen=True, kw_only=True):
         name = self.display_name or self.name
         parts = [f"revstore conformance run {name} --check {short_name(check)}"]
         options = self.redacted().options
-        parts += [f"--option {key}={options[key]}" for key in sorted(options)]
+        for key, value in sorted(options.items()):
+            text = f"{key}={as_text(value)}"
+            parts += ["--option", text if value == REDACTED else shlex.quote(text)]
+        parts += [f"--call-timeout {self.call_timeout_s:g}"] * bool(self.call_timeout_s)
         parts += [f"--seed {self.seed}"] if self.seed else []
         return " ".join([*parts, "--quick"] if self.quick else parts)
 
@@ -129,6 +148,15 @@ class MemberSetup(msgspec.Struct, frozen=True):
     """The settings of the plugin's own channel."""
 
 
+class _Handover(msgspec.Struct, frozen=True):
+    """What a child process needs to see the plugin as its parent does."""
+
+    subject: Subject
+    salt: str
+    capabilities: Any
+    is_remote: bool
+
+
 class PluginUnderTest(Closing):
     """Base class for the harnesses; there is one for each plugin kind."""
 
@@ -145,7 +173,12 @@ class PluginUnderTest(Closing):
         """Options that the current check needs, whatever the user has set."""
         if (subject.module, subject.name) in _hung_plugins:
             timeout_s = min(timeout_s, TIMEOUT_AFTER_HANG_S)
+        timeout_s = subject.call_timeout_s or timeout_s
         self.call_timeout_s = max(timeout_s, self.call_timeout_s_min)
+        self.is_remote = False
+        """True if the plugin keeps its data outside the directory that it is given."""
+        self._root = root
+        self._salt = secrets.token_hex(8)
         self._directories = (root / f"store-{number}" for number in count(1))
         self._children: list[subprocess.Popen[str]] = []
         self._cleanups: list[Callable[[], None]] = []
@@ -155,15 +188,58 @@ class PluginUnderTest(Closing):
         """Start what all of a run's workers need; yield environment variables for them."""
         return nullcontext({})
 
-    def plugin_options(self) -> Any:
+    def plugin_options(self, directory: Path | None = None) -> Any:
         options = {**small_options(self.plugin), **self.subject.options}
-        options |= self.forced_options
-        options |= {k: OptionText(v) for k, v in options.items() if isinstance(v, str)}
+        options = self.locate(options | self.forced_options, directory or self._root)
         owner = f"{self.subject.kind} {self.subject.name!r}"
-        return convert_options(self.plugin.options, options, owner)
+        return convert_options(self.plugin.options, mark_texts(options), owner)
+
+    def locate(self, options: Mapping[str, Any], directory: Path) -> dict[str, Any]:
+        """Give the store in ``directory`` its own name, which no other run uses."""
+        place = self._salt.encode() + os.fsencode(directory.resolve())
+        name = f"conformance{hashlib.sha256(place).hexdigest()[:16]}"
+        return with_store(options, name)
+
+    def member_options(self, directory: Path) -> dict[str, Any]:
+        """Return a real member's options: the user's, and the location of its store."""
+        small = small_options(self.plugin) if self.is_remote else {}
+        located = self.locate(small, directory)
+        options = {key: value for key, value in located.items() if value != small[key]}
+        return options | self.locate(self.subject.options, directory)
 
     def instantiate(self, *args: object) -> Any:
-        return recordable(self.plugin.factory(*args, self.plugin_options()))
+        # A backend or a log takes its directory first.
+        places = [arg for arg in args[:1] if isinstance(arg, Path)]
+        return recordable(self.plugin.factory(*args, self.plugin_options(*places)))
+
+    def prepare(self) -> None:
+        """Find out what a check needs to know about the plugin. It has a time limit."""
+
+    def take_first_look(self, look_at: Callable[..., FirstLook]) -> None:
+        """Prepare for a backend or a log. Raises NotRun if its stores are all one."""
+        key = self.plugin.factory, repr(self.subject.options)
+        if key not in _first_looks:
+            places = self.new_directory(), self.new_directory()
+            _first_looks[key] = look_at(self.instantiate, *places)
+        look = _first_looks[key]
+        self.capabilities = look.capabilities or self.capabilities
+        options = {**small_options(self.plugin), **self.subject.options}
+        self.is_remote = look.is_remote or with_store(options, "") != options
+        # Without options, only a bug can make a plugin find old data.
+        if look.is_shared and self.plugin.options.__struct_fields__:
+            raise NotRun(f"a new directory does not give an empty store; {ADVICE}")
+
+    def require_files(self) -> None:
+        """Stop a check that copies, damages, limits or traces the plugin's files."""
+        if self.is_remote:
+            raise NotRun(
+                f"{self.plugin.name} keeps its data outside its directory, where the "
+                "suite can neither see nor damage it"
+            )
+
+    @property
+    def child_timeout_s(self) -> int:
+        return round(self.subject.stretch(CHILD_TIMEOUT_S))
 
     def perform(self, check: Check) -> None:
         """Call a check. Subclasses override this to pass other arguments."""
@@ -181,9 +257,9 @@ class PluginUnderTest(Closing):
         script = ["revstore_conformance.end_to_end", "run_script"]
         if wrapper is not None:
             script = [wrapper.__module__, wrapper.__name__]
-        subject = msgspec.json.encode(self.subject).decode()
-        with self._spawn([*script, subject, str(self.new_directory()), "[]"]) as child:
-            output, _ = wait_for_child(child, time.monotonic)
+        arguments = [self._handover(), str(self.new_directory()), "[]"]
+        with self._spawn([*script, *arguments]) as child:
+            output, _ = wait_for_child(child, time.monotonic, self.child_timeout_s)
         if child.returncode != 0:
             raise child_error(output)
 
@@ -203,14 +279,18 @@ class PluginUnderTest(Closing):
 
     def child_command(self, task: ChildTask, directory: Path) -> list[str]:
         """Return the ``python -m`` arguments that run ``task``."""
-        subject = msgspec.json.encode(self.subject).decode()
+        state = self._handover()
         function, args = task[0], json.dumps(task[1:])
-        return [function.__module__, function.__name__, subject, str(directory), args]
+        return [function.__module__, function.__name__, state, str(directory), args]
 
     def run_child(self, task: ChildTask, directory: Path) -> None:
         """Run ``task`` to completion; a nonzero exit code fails the check."""
         with self._spawn(self.child_command(task, directory)) as child:
-            output, _ = wait_for_child(child, partial(_disk_usage, directory))
+            # A remote plugin's work leaves no trace here, so only the child's limit holds.
+            progress = (
+                time.monotonic if self.is_remote else partial(_changes, directory)
+            )
+            output, _ = wait_for_child(child, progress, self.child_timeout_s)
         if child.returncode != 0:
             raise child_error(output)
 
@@ -223,6 +303,7 @@ class PluginUnderTest(Closing):
                 if not re.fullmatch(r"[a-z]+ \d+\n", line):
                     raise child_error(line + child.stdout.read())
                 output += line.encode()
+                note_progress()
                 if last_step(line.encode(), "acked") >= after:
                     child.kill()
         assert last_step(output, "acked") >= after, "the child died unexpectedly"
@@ -231,15 +312,18 @@ class PluginUnderTest(Closing):
     @classmethod
     def child_main(cls) -> None:
         """In a child process, call ``function(harness, directory, *args)``."""
-        signal.alarm(CHILD_TIMEOUT_S)  # Never hang forever, even if orphaned.
         name, text, root, args = sys.argv[1:]
-        subject = msgspec.json.decode(text, type=Subject)
+        state = msgspec.json.decode(text, type=_Handover)
+        subject = state.subject
+        # Never hang forever, even if orphaned.
+        signal.alarm(round(subject.stretch(CHILD_TIMEOUT_S)))
         function = getattr(sys.modules["__main__"], name)
         try:
             is_generic = cls is PluginUnderTest
             harness = (subject.harness if is_generic else partial(cls, subject))(
                 Path(root)
             )
+            harness._take_over(state)
             function(harness, Path(root), *json.loads(args))
         except Exception as exc:
             sys.exit(summarize(exc))
@@ -255,6 +339,17 @@ class PluginUnderTest(Closing):
         for cleanup in self._cleanups:
             cleanup()
 
+    def _handover(self) -> str:
+        state = _Handover(self.subject, self._salt, self.capabilities, self.is_remote)
+        return msgspec.json.encode(state, enc_hook=str).decode()
+
+    def _take_over(self, state: _Handover) -> None:
+        self._salt = state.salt
+        self.is_remote = state.is_remote
+        if self.capabilities is not None:
+            model = type(self.capabilities)
+            self.capabilities = msgspec.convert(state.capabilities, model)
+
     def _spawn(self, arguments: list[str]) -> subprocess.Popen[str]:
         child = subprocess.Popen(
             [sys.executable, "-m", *arguments],
@@ -267,9 +362,11 @@ class PluginUnderTest(Closing):
         return child
 
 
-def _disk_usage(directory: Path) -> int:
+def _changes(directory: Path) -> int:
+    """Return a number that changes whenever a file does."""
     with suppress(OSError):  # The child may remove a file at any time.
-        return sum(path.stat().st_size for path in directory.rglob("*"))
+        statuses = map(Path.stat, directory.rglob("*"))
+        return sum(status.st_size + status.st_mtime_ns for status in statuses)
     return -1
 
 

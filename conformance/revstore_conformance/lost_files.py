@@ -19,7 +19,6 @@ from revstore_conformance.failures import ClauseError, NotRun, summarize
 from revstore_conformance.harness import PluginUnderTest
 from revstore_conformance.lifecycle import Closable
 from revstore_conformance.meters import settle, show_progress
-from revstore_conformance.system_calls import CHILD_TIMEOUT_S
 
 OpenAt = Callable[[Path], Closable]
 FindLoss = Callable[[Any], str]
@@ -49,6 +48,7 @@ class LostFiles:
     """Takes images of the store in ``directory``, for a child process to damage."""
 
     def __init__(self, harness: PluginUnderTest) -> None:
+        harness.require_files()
         self.directory = harness.new_directory()
         self._harness = harness
         self._images: list[_Image] = []
@@ -88,7 +88,7 @@ def open_damaged_images(harness: PluginUnderTest, root: Path, open_at: OpenAt) -
         shutil.rmtree(copy)
         return problem is None
 
-    with closing(_Opener(open_at)) as opener:
+    with closing(_Opener(open_at, harness.child_timeout_s)) as opener:
         for image in pickle.loads((root / _IMAGES).read_bytes()):
             intact = copy_as_killed(harness, image.directory)
             if (problem := opener.try_open(intact, image.find_loss)) != "":
@@ -133,8 +133,9 @@ def _damages(path: Path, lengths: set[int]) -> Iterator[_Damage]:
 class _Opener:
     """Opens stores in a forked process, because damage may make an engine abort."""
 
-    def __init__(self, open_at: OpenAt) -> None:
+    def __init__(self, open_at: OpenAt, timeout_s: int) -> None:
         self._open_at = open_at
+        self._timeout_s = timeout_s
         gc.freeze()  # Makes the collection before each open cheap.
         self._start()
 
@@ -161,7 +162,7 @@ class _Opener:
                 # The messages of expected failures would bury the report.
                 os.dup2(nowhere := os.open(os.devnull, os.O_WRONLY), 1)
                 os.dup2(nowhere, 2)
-                signal.alarm(CHILD_TIMEOUT_S)
+                signal.alarm(self._timeout_s)
                 while True:
                     theirs.send(self._open(*theirs.recv()))
             finally:

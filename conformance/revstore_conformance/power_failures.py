@@ -67,6 +67,7 @@ class PowerFailures:
     def __init__(
         self, harness: PluginUnderTest, task: ChildTask, verify: Verify
     ) -> None:
+        harness.require_files()
         self._harness = harness
         self._task = task
         self._verify = verify
@@ -184,7 +185,8 @@ class PowerFailures:
 
     def _trace(self, task: ChildTask, fault: str = "") -> list[Call]:
         trace = self._root.with_suffix(".trace")
-        record(self._harness.child_command(task, self._root), trace, fault)
+        command = self._harness.child_command(task, self._root)
+        record(command, trace, fault, self._harness.child_timeout_s)
         return [*parse_trace(trace), END_OF_PROCESS]
 
     def _sample(self, items: list[T], count_max: int) -> list[T]:

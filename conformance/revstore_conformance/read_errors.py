@@ -47,6 +47,7 @@ def inject_read_errors(
     ``child`` must call ``run_trials``. Yields each trial's operation, its directory,
     and whether the operation succeeded.
     """
+    harness.require_files()
     opens = 2 * harness.scaled(OPEN_POSITIONS_MAX // 2) if OPEN in operations else 0
     trials = [f"{OPEN}-{n + 1}" for n in range(opens)]
     positions = POSITIONS[: 1 if harness.subject.quick else None]
@@ -65,7 +66,12 @@ def inject_read_errors(
             f"--trace-path={path}" for path in root.rglob("*") if path.is_file()
         ]
         command = harness.child_command((child, period), root)
-        run_under_strace(options, command, root.with_suffix(".trace"))
+        run_under_strace(
+            options,
+            command,
+            root.with_suffix(".trace"),
+            timeout_s=harness.child_timeout_s,
+        )
         if not (root / _NEEDS_MORE_READS).exists():
             for trial in trials:
                 has_succeeded = (root / trial).with_suffix(_SUCCEEDED).exists()

@@ -102,8 +102,8 @@ class Replay:
     def _change_disk(self, call: Call) -> None:
         table = self._processes.table(call)
         if call.name in OPENS:
-            file = self._open(call, table.resolve(call)[0])
-            table.assign(call.result, file, call.args)
+            opened = self._open(call, table.resolve(call)[0])
+            table.assign(call.result, opened, call.args)
         elif call.name in PATH_CHANGES:
             self._change_paths(call, table.resolve(call))
         elif call.name in COPIES:

@@ -18,8 +18,9 @@ import msgspec
 from msgspec.structs import replace
 
 from revstore_conformance.checks import make_outcome, parse_docstring
-from revstore_conformance.deadline import BUSY_FACTOR, TIMED_OUT
+from revstore_conformance.deadline import BUSY_FACTOR, MORE_TIME, TIMED_OUT
 from revstore_conformance.harness import (
+    QUICK_CALL_TIMEOUT_S,
     TIMEOUT_AFTER_HANG_S,
     Check,
     Subject,
@@ -50,8 +51,10 @@ class Runner:
         self._pending = deque(sorted(self._checks, key=lambda n: "works_in" not in n))
         """Real members mostly wait, so they start first and overlap with the rest."""
         self._outcomes: dict[str, Outcome] = {}
-        self._call_timeout_s = 4.0 if subject.quick else 30.0
-        self._failing_timeout_s = timeout_s or (12.0 if subject.quick else 285.0)
+        self._call_timeout_s = QUICK_CALL_TIMEOUT_S if subject.quick else 30.0
+        self._failing_timeout_s = timeout_s or subject.stretch(
+            12.0 if subject.quick else 285.0
+        )
         self._extension_s = (
             0.0 if timeout_s else SLOW_MACHINE_FACTOR * self._failing_timeout_s
         )
@@ -133,12 +136,13 @@ class Runner:
     ) -> None:
         reader, writer = await asyncio.open_connection(sock=channel, limit=sys.maxsize)
         timeout_s = STARTUP_TIMEOUT_S
+        silence_s = self._subject.stretch(HEARTBEAT_TIMEOUT_S)
         with closing(writer):
             while self._pending:
                 name = self._pending.popleft()
                 writer.write(f"{name}\n".encode())
                 try:
-                    outcome = await _read_outcome(worker, reader, timeout_s)
+                    outcome = await _read_outcome(worker, reader, timeout_s, silence_s)
                 except ChildProcessError as exc:
                     self._record_crash(self._checks[name], str(exc), log)
                     return
@@ -148,7 +152,7 @@ class Runner:
                         self._call_timeout_s, TIMEOUT_AFTER_HANG_S
                     )
                     return
-                timeout_s = HEARTBEAT_TIMEOUT_S
+                timeout_s = silence_s
 
     def _record_crash(self, check: Check, reason: str, log: IO[bytes]) -> None:
         log.seek(0)
@@ -167,7 +171,7 @@ class Runner:
 
 
 async def _read_outcome(
-    worker: Process, reader: asyncio.StreamReader, remaining_s: float
+    worker: Process, reader: asyncio.StreamReader, remaining_s: float, silence_s: float
 ) -> Outcome:
     while remaining_s > 0:
         try:
@@ -186,5 +190,7 @@ async def _read_outcome(
             raise ChildProcessError(f"the worker process died unexpectedly: {status}")
         if line.strip():
             return msgspec.json.decode(line, type=Outcome)
-        remaining_s = HEARTBEAT_TIMEOUT_S
-    raise ChildProcessError("the worker stopped responding: a hung call holds the GIL")
+        remaining_s = silence_s
+    raise ChildProcessError(
+        f"the worker stopped responding: a call holds the GIL; {MORE_TIME}"
+    )

@@ -22,7 +22,7 @@ from shutil import which
 
 import msgspec
 
-from revstore_conformance.deadline import note_progress
+from revstore_conformance.deadline import MORE_TIME, note_progress
 from revstore_conformance.failures import NotRun, child_error
 
 STRACE = which("strace")
@@ -130,7 +130,12 @@ def child_environment() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": path, "PYTHONOPTIMIZE": ""}  # Keep assertions.
 
 
-def record(arguments: list[str], trace: Path, fault: str = "") -> None:
+def record(
+    arguments: list[str],
+    trace: Path,
+    fault: str = "",
+    timeout_s: float = CHILD_TIMEOUT_S,
+) -> None:
     """Run ``python -m`` with the given arguments and record its system calls.
 
     ``fault`` uses strace's syntax. It can make a call fail (``fsync:error=EIO:when=3``)
@@ -145,11 +150,15 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
     options = ["-xx", "-s", str(STRING_MAX), f"--trace={names}"]
     options.append(f"--raw={','.join(_READS)}")  # Their data is of no use.
     options += [f"--inject={fault}"] if fault else []
-    run_under_strace(options, arguments, trace, may_die="signal=KILL" in fault)
+    run_under_strace(options, arguments, trace, "signal=KILL" in fault, timeout_s)
 
 
 def run_under_strace(
-    options: list[str], arguments: list[str], trace: Path, may_die: bool = False
+    options: list[str],
+    arguments: list[str],
+    trace: Path,
+    may_die: bool = False,
+    timeout_s: float = CHILD_TIMEOUT_S,
 ) -> None:
     """Run ``python -m`` under strace. Raises: same as ``record``."""
     if unavailable_reason() or STRACE is None:
@@ -173,24 +182,28 @@ def run_under_strace(
         text=True,
         env=child_environment(),
     ) as process:
-        errors = wait_for_child(process, lambda: trace.stat().st_size)[1]
+        errors = wait_for_child(process, lambda: trace.stat().st_size, timeout_s)[1]
     if process.returncode != 0 and not may_die:
         raise child_error(errors)
 
 
 def wait_for_child(
-    process: subprocess.Popen[str], progress: Callable[[], object]
+    process: subprocess.Popen[str],
+    progress: Callable[[], object],
+    timeout_s: float = CHILD_TIMEOUT_S,
 ) -> tuple[str, str]:
     """Return a child's output. It counts as hung only while ``progress`` is constant."""
     previous = progress()
-    for _ in range(round(CHILD_TIMEOUT_S / POLL_S)):
+    for _ in range(round(timeout_s / POLL_S)):
         with suppress(subprocess.TimeoutExpired):
             return process.communicate(timeout=POLL_S)
         if (current := progress()) != previous:
             previous = current
             note_progress()
     process.kill()
-    raise child_error(f"the child process ran for more than {CHILD_TIMEOUT_S} s")
+    raise child_error(
+        f"the child process ran for more than {timeout_s:g} s; {MORE_TIME}"
+    )
 
 
 def parse_trace(trace: Path) -> Iterator[Call]:

@@ -26,8 +26,8 @@ def conformance_test(
 
         test_mykv = conformance_test("mykv")
 
-    ``options`` go to the plugin; ``quick`` and ``seed`` work like the flags of
-    ``revstore conformance run``. Unsupported checks are skipped, and checks that cannot
+    ``options`` go to the plugin; ``quick``, ``seed`` and ``call_timeout_s`` work like the
+    flags of ``revstore conformance run``. Unsupported checks are skipped, and checks that cannot
     run on this system fail. Raises the same errors as ``find``.
     """
     if isinstance(plugin, str):

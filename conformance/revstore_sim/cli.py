@@ -13,6 +13,7 @@ from itertools import islice
 import click
 from msgspec.structs import replace
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore_sim.consensus import with_consensus
 from revstore_sim.mutants import MUTANTS, is_broken_mutant
 from revstore_sim.profile import PROFILES, Profile
@@ -46,17 +47,6 @@ def parse_seeds(text: str) -> list[int]:
     if not seeds:
         raise click.BadParameter(f"{text!r} is an empty range; use first..last")
     return seeds
-
-
-def parse_options(texts: Sequence[str]) -> dict[str, str]:
-    """Parse ``KEY=VALUE`` pairs. Raises: click.BadParameter."""
-    options = {}
-    for text in texts:
-        key, equals, value = text.partition("=")
-        if not equals:
-            raise click.BadParameter(f"{text!r} is not KEY=VALUE")
-        options[key] = value
-    return options
 
 
 def choose_profile(name: str, steps: int | None) -> Profile:
@@ -113,7 +103,9 @@ def run_seeds(
 @click.option("--trace", is_flag=True, help="Print the whole transcript of --seed.")
 @click.option("--mutant", default="", help="Run with this deliberate bug.")
 @click.option("--mutants", is_flag=True, help="Check that every mutant is detected.")
+@takes_plugin_options
 def sim(
+    given: GivenOptions,
     seeds: str,
     seed: int | None,
     profile_name: str,
@@ -130,11 +122,13 @@ def sim(
     A seed always produces the same run. The exit code is 1 if a check failed.
     """
     profile = choose_profile(profile_name, steps)
-    if consensus or options:
+    name = consensus or profile.consensus
+    values = given.texts_of("consensus", name, options)
+    given.check_used()
+    if consensus or values:
         if mutant or mutants:
             raise click.UsageError("mutants cannot be run with --consensus or --option")
-        name = consensus or profile.consensus
-        profile = with_consensus(profile, name, parse_options(options))
+        profile = with_consensus(profile, name, values)
     if mutant and mutant not in MUTANTS:
         message = f"unknown mutant {mutant!r}; valid names: {', '.join(MUTANTS)}"
         raise click.BadParameter(message)

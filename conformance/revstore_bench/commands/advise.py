@@ -7,6 +7,7 @@ from tempfile import gettempdir
 
 import click
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore_bench import advice_size
 from revstore_bench.advice_split import SplitAdvice
 from revstore_bench.advice_steps import describe_steps
@@ -50,7 +51,9 @@ STORES = {
 )
 @options.out("advice.parquet")
 @options.directory
+@takes_plugin_options
 def advise(
+    given: GivenOptions,
     name: str | None,
     endpoint: str | None,
     seconds: float,
@@ -81,7 +84,7 @@ def advise(
             workload = find_workload(name or "")
         level = level or workload.runs_as or (SERVER if endpoint else EMBEDDED)
         sized = advice_size.resize(workload, size_bytes) if size_bytes else workload
-        advisor = Advisor(sized, backends, level, directory, disk, volumes)
+        advisor = Advisor(sized, backends, level, directory, disk, volumes, given)
         if not size:
             advisor.choose_size(minutes)
         minutes = minutes or advisor.usual_minutes()

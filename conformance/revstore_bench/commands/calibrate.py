@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore_bench import tables
 from revstore_bench.commands import options
 from revstore_bench.commands.compare import fail_for_problems
@@ -32,7 +33,9 @@ CALIBRATION_SLOWDOWN = 0.1
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
 @options.minutes(10.0)
 @options.directory
+@takes_plugin_options
 def calibrate(
+    given: GivenOptions,
     backend: str,
     slow: str,
     workloads: tuple[str, ...],
@@ -46,7 +49,7 @@ def calibrate(
     """
     # All three are wrapped, so that they pay the same timing overhead.
     slowdowns = {"first": 0.0, "second": 0.0, "slower": CALIBRATION_SLOWDOWN}
-    (base,) = parse_subjects([backend], EMBEDDED)
+    (base,) = parse_subjects([backend], EMBEDDED, given=given)
     subjects = [replace(base, name=n, delays={slow: s}) for n, s in slowdowns.items()]
     selected = find_workloads(workloads)
     entries = line_up(subjects, selected)

@@ -11,6 +11,7 @@ from typing import Any
 import click
 import msgspec
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore.errors import UsageError
 from revstore_bench import digest, results, verdict
 from revstore_bench.commands import options
@@ -114,6 +115,7 @@ def comparison_options(preset: Preset) -> options.Decorator:
         form_options,
         options.out(),
         options.directory,
+        takes_plugin_options,
     ]
 
     def decorate(command: Any) -> Any:
@@ -166,6 +168,7 @@ def _compare(
     patience: float,
     out: Path,
     directory: Path | None,
+    given: GivenOptions,
     **choices: tuple[str, ...],
 ) -> None:
     parts = {role: choices[role.replace("-", "_")] for role in ROLES}
@@ -175,7 +178,7 @@ def _compare(
     if preset is COMPARE_PRESET and level != EMBEDDED:
         preset = SERVERS_PRESET
     minutes = minutes or preset.minutes
-    subjects = parse_subjects(names or ["lmdb"], level or EMBEDDED, parts)
+    subjects = parse_subjects(names or ["lmdb"], level or EMBEDDED, parts, given)
     sizes = parse_sizes(size_names)
     workloads = _select(workload_names, preset, level, max(sizes, default=0))
     disks = parse_disks(disk_names)

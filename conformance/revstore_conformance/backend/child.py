@@ -93,6 +93,7 @@ def open_locked(harness: BackendHarness, path: Path) -> None:
 
 
 def fill_disk(harness: BackendHarness, path: Path) -> None:
+    harness.require_files()
     backend = harness.open(path)
     write(backend, [(b"kept", b"v")], durability=Durability.SYNC)
     snapshot = backend.snapshot()

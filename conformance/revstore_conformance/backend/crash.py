@@ -80,6 +80,7 @@ def check_interrupted_large_batches(harness: BackendHarness) -> None:
     Usual cause: a large batch is split into several transactions, or is not rolled back.
     """
     _require_durability(harness, Durability.ORDERED)
+    harness.require_files()
     harness.run_child((scripts.interrupt_large_batches,), harness.new_directory())
 
 

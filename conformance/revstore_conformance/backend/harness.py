@@ -11,6 +11,7 @@ from typing import Any
 
 from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot, WriteBatch
 from revstore_conformance.failures import expect_error
+from revstore_conformance.first_look import look_at_backend
 from revstore_conformance.harness import Check, PluginUnderTest
 
 KEYSPACES = ("alpha", "beta", "gamma")
@@ -22,6 +23,9 @@ Calls = dict[str, Callable[[], object]]
 
 class BackendHarness(PluginUnderTest):
     hang_clause = "B-19"
+
+    def prepare(self) -> None:
+        self.take_first_look(look_at_backend)
 
     def open(self, directory: Path, keyspaces: tuple[str, ...] = KEYSPACES) -> Backend:
         """Open a store, which the harness closes if the check does not."""

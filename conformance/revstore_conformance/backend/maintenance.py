@@ -88,6 +88,7 @@ def check_checkpoint_in_any_state(backend: Backend, harness: BackendHarness) -> 
     Usual cause: the copy omits a log or a buffer that the engine has not merged yet.
     """
     harness.require(harness.capabilities.checkpoint, "checkpoint=False")
+    harness.require_files()
     history = History(harness.seed)
     batch = history.add("alpha", puts=harness.scaled(ROWS), value_bytes=300)
     backend.write(batch, Durability.VOLATILE)
@@ -123,6 +124,7 @@ def kill_compactions(harness: BackendHarness, root: Path) -> None:
 
 
 def maintain_on_a_full_disk(harness: BackendHarness, _root: Path) -> None:
+    harness.require_files()
     methods = ["compact", *["checkpoint"] * harness.capabilities.checkpoint]
     for method, limit_bytes in product(methods, FILE_LIMITS_BYTES):
         path, target = harness.new_directory(), harness.new_directory() / "copy"

@@ -85,6 +85,7 @@ def check_damage_is_detected(harness: BackendHarness) -> None:
     """B-24: after a bit flips in any file, reads are correct or raise CorruptionError."""
     harness.require(harness.capabilities.checksums, "checksums=False")
     harness.require(harness.capabilities.persistent, "not persistent")
+    harness.require_files()
     random, template = Random(harness.seed), harness.new_directory()
     rows = sorted((random.randbytes(30), random.randbytes(70)) for _ in range(1000))
     # Later writes follow, since a damaged last record may pass for a torn one.

@@ -49,6 +49,7 @@ def check_unopenable_files_are_kept(harness: BackendHarness) -> None:
     Usual cause: any error from ``open`` is taken to mean that the file does not exist.
     """
     harness.require(harness.capabilities.persistent, "not persistent")
+    harness.require_files()
     harness.run_child((open_without_descriptors,), harness.new_directory())
 
 

@@ -46,7 +46,7 @@ def check_special_keys_and_values(harness: BackendHarness) -> None:
                 _read_prefixes(view, words, bounds)
         elif harness.subject.quick:
             continue
-        if level == Durability.SYNC:
+        if level == Durability.SYNC and not harness.is_remote:
             with closing(harness.open(copy_as_killed(harness, directory))) as copy:
                 _expect_rows(copy, state, [], f"{when} and a kill")
         list(backend.compact())
@@ -56,7 +56,7 @@ def check_special_keys_and_values(harness: BackendHarness) -> None:
         _expect_rows(backend, state, [], f"{when}, a compaction and reopening")
         if harness.capabilities.verify:
             assert backend.verify() == []
-        if harness.capabilities.checkpoint:
+        if harness.capabilities.checkpoint and not harness.is_remote:
             backend.checkpoint(target := harness.new_directory() / "copy")
             with closing(harness.open(target)) as copy:
                 _expect_rows(copy, state, [], f"in a checkpoint {when}")
@@ -100,7 +100,7 @@ def check_special_directory_names(harness: BackendHarness) -> None:
         with closing(harness.open(directory)) as backend:
             write(backend, rows)
             list(backend.compact())
-            if harness.capabilities.checkpoint:
+            if harness.capabilities.checkpoint and not harness.is_remote:
                 stores.append(harness.new_directory() / directory.name)
                 backend.checkpoint(stores[-1])
         for store in stores:

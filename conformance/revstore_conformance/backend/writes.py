@@ -267,6 +267,7 @@ def check_checkpoint(backend: Backend, harness: BackendHarness) -> None:
         with pytest.raises(UsageError):
             backend.checkpoint(target)
         return
+    harness.require_files()
     expected = contents(backend)
     backend.checkpoint(target)
     write_pairs(backend, "beta", [(b"later", b"v")])

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
+from contextlib import suppress
 
 from msgspec.structs import fields, replace
 
+from revstore.plugin.doctor import lone_start
 from revstore_conformance.consensus import (
     clauses,
     elections,
@@ -39,6 +41,13 @@ from revstore_conformance.harness import (
 class ConsensusHarness(PluginUnderTest):
     hang_clause = "C-10"
     share = staticmethod(shared_service)
+
+    def prepare(self) -> None:
+        """Use the capabilities of an instance, as a member does."""
+        with suppress(Exception):  # The check reports it.
+            start = lone_start(self.capabilities.external_log)
+            self.capabilities = self.instantiate(start).capabilities
+            self.plugin = replace(self.plugin, capabilities=self.capabilities)
 
     def perform(self, check: Check) -> None:
         """Pass a three-member ``cluster``, ``scenarios``, ``solo`` or the ``plugin``.

@@ -20,7 +20,6 @@ from revstore.errors import (
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
 from revstore_conformance.wal.harness import (
     METADATA,
-    TIMEOUT_S,
     LogDirectory,
     all_entries,
     make_entries,
@@ -48,7 +47,7 @@ def check_w03_log_thread_syncs(harness: LogDirectory) -> None:
     with closing(harness.open(threaded=True)) as wal:
         done = threading.Event()
         wal.append(HardState(1, 1, 0), make_entries(1, 1), lambda _error: done.set())
-        assert done.wait(TIMEOUT_S), "the callback never ran"
+        assert done.wait(harness.wait_s()), "the callback never ran"
 
 
 def check_w04_append_replaces_later_entries(harness: LogDirectory) -> None:

@@ -106,6 +106,7 @@ def check_w08_failed_sync_is_fatal(harness: WalHarness) -> None:
 
 def check_w08_full_disk_is_fatal(harness: WalHarness) -> None:
     """W-08: once a write fails on a full disk, the log rejects further calls."""
+    harness.require_files()
     path = harness.new_directory()
     harness.run_child((child.fill_disk,), path)
     for directory in path.iterdir():

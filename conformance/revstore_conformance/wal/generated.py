@@ -17,7 +17,6 @@ from revstore_conformance.magnitudes import draw, ladder, round_numbers
 from revstore_conformance.wal.child import ENTRIES_MAX
 from revstore_conformance.wal.harness import (
     METADATA,
-    TIMEOUT_S,
     WalHarness,
     all_entries,
     make_entries,
@@ -161,7 +160,7 @@ def check_w03_other_threads_read_and_sync(harness: WalHarness) -> None:
                         make_entries(index, 20),
                         partial(on_durable, index, durable),
                     )
-                    assert durable.wait(TIMEOUT_S), "the callback never ran"
+                    assert durable.wait(harness.wait_s()), "the callback never ran"
             finally:
                 finished.set()
                 errors = [thread.exception() for thread in threads]

@@ -13,6 +13,7 @@ from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
 from revstore_conformance.failures import NotRun
+from revstore_conformance.first_look import look_at_log
 from revstore_conformance.harness import Check, MemberSetup, PluginUnderTest
 
 METADATA = b"\x00member 1\xff"
@@ -37,6 +38,10 @@ class LogDirectory(Protocol):
 
     def image(self) -> dict[Path, bytes]: ...
 
+    def wait_s(self) -> float:
+        """Return how long to wait for a callback."""
+        return TIMEOUT_S
+
     def is_rewritten(self, path: Path) -> bool:
         """Return whether the engine may change this file on every open."""
         return False
@@ -46,6 +51,9 @@ class WalHarness(PluginUnderTest, LogDirectory):
     hang_clause = "W-15"
     _directory: Path | None = None
 
+    def prepare(self) -> None:
+        self.take_first_look(look_at_log)
+
     def perform(self, check: Check) -> None:
         self.reset()  # A failed check is rerun, and may have left its log open.
         check(self)
@@ -53,6 +61,9 @@ class WalHarness(PluginUnderTest, LogDirectory):
     def member_setup(self) -> MemberSetup:
         is_persistent = self.capabilities.persistent
         return replace(super().member_setup(), is_persistent=is_persistent)
+
+    def wait_s(self) -> float:
+        return self.subject.stretch(TIMEOUT_S)
 
     def reset(self) -> None:
         self._directory = None
@@ -89,6 +100,7 @@ class WalHarness(PluginUnderTest, LogDirectory):
         return any(map(path.match, self.plugin.rewritten_files))
 
     def image(self) -> dict[Path, bytes]:
+        self.require_files()
         assert self._directory is not None
         paths = sorted(self._directory.rglob("*"))
         return {path: path.read_bytes() for path in paths if path.is_file()}

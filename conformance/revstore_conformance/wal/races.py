@@ -9,7 +9,7 @@ from itertools import product
 from revstore.errors import StorageError
 from revstore.interfaces.wal import Wal
 from revstore_conformance.deadline import CallThread
-from revstore_conformance.wal.harness import TIMEOUT_S, WalHarness, make_entries
+from revstore_conformance.wal.harness import WalHarness, make_entries
 
 CLOSES = 20
 PAUSE_S = 0.05
@@ -25,7 +25,7 @@ def check_w02_slow_callback_is_not_overtaken(harness: WalHarness) -> None:
     for threaded, method in product((False, True), ("append", "append_here", "")):
         harness.reset()
         with closing(harness.open(threaded=threaded)) as wal:
-            done = _race(wal, method)
+            done = _race(wal, method, harness.wait_s())
         assert done == ([1, 2] if method else [1]), f"{threaded=}, {method=}"
 
 
@@ -44,7 +44,7 @@ def check_w02_close_with_appends_in_flight(harness: WalHarness) -> None:
         assert errors == [None] * count
 
 
-def _race(wal: Wal, method: str) -> list[int]:
+def _race(wal: Wal, method: str, wait_s: float) -> list[int]:
     """Append with ``method``, if any, and sync; return the callbacks that had run."""
     done, has_started, has_synced = list[int](), threading.Event(), threading.Event()
 
@@ -56,7 +56,7 @@ def _race(wal: Wal, method: str) -> list[int]:
     wal.append(None, make_entries(1, 1), stall)
     first_sync = CallThread(wal.sync)
     try:
-        assert has_started.wait(TIMEOUT_S), "the callback never ran"
+        assert has_started.wait(wait_s), "the callback never ran"
         if method:
             getattr(wal, method)(None, make_entries(2, 1), lambda _: done.append(2))
         wal.sync()

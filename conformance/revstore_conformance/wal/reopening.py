@@ -41,6 +41,7 @@ def check_w18_unopenable_files_are_kept(harness: WalHarness) -> None:
 
     Usual cause: any error from ``open`` is taken to mean that the file does not exist.
     """
+    harness.require_files()
     harness.run_child((open_without_descriptors,), harness.new_directory())
 
 

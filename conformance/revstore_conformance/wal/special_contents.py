@@ -40,7 +40,9 @@ def check_w21_special_payloads(harness: WalHarness) -> None:
                 wal.append(None, entries[first : first + APPEND_ENTRIES])
             _expect_entries(wal, entries, "after appends")
             wal.sync()
-            killed = copy_as_killed(harness, directory)
+            killed = (
+                directory if harness.is_remote else copy_as_killed(harness, directory)
+            )
         for path, when in ((killed, "after a kill"), (directory, "after reopening")):
             with closing(harness.open_at(path)) as wal:
                 _expect_entries(wal, entries, when)

@@ -18,6 +18,7 @@ from msgspec.structs import asdict
 
 from revstore.cli import output
 from revstore.cli.new_plugin import EXAMPLES, make_repository
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore.common import logs
 from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.suggest import did_you_mean
@@ -127,7 +128,8 @@ def new(kind: str, name: str, revstore_source: str | None) -> None:
 @plugins.command()
 @click.argument("name", default="")
 @_JSON_OPTION
-def doctor(name: str, as_json: bool) -> None:
+@takes_plugin_options
+def doctor(given: GivenOptions, name: str, as_json: bool) -> None:
     """Load and test one or all plugins; exit code 1 if a check fails.
 
     Checks the contract version and method signatures, that data can be written, and
@@ -137,8 +139,11 @@ def doctor(name: str, as_json: bool) -> None:
     manager = _manager()
     results, lines = [], []
     broken = 0
-    for report in _find_reports(manager, name) if name else installed_plugins(manager):
-        problem = diagnose(manager, report)
+    reports = _find_reports(manager, name) if name else installed_plugins(manager)
+    options = [given.of(report.kind, report.name) for report in reports]
+    given.check_used()
+    for report, values in zip(reports, options, strict=True):
+        problem = diagnose(manager, report, values)
         is_skipped = bool(problem) and not name and report.status == "driver missing"
         broken += bool(problem) and not is_skipped
         results.append(

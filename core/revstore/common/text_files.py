@@ -18,6 +18,8 @@ TOML_CHARACTERS_MAX = 256 << 10
 """tomllib takes up to a kilobyte of memory for each name."""
 TOML_DEPTH_MAX = 32
 
+YAML_SUFFIXES = (".yaml", ".yml", ".json")
+_YAML_START = re.compile(r"\s*(?:#.*\n\s*)*(?:---|\{|[\w\"'-]+:\s)")
 _LOOKALIKE = re.compile("[\u00a0\u2000-\u200d\u2018-\u201f\u202f\u2060\u3000\ufeff]")
 """Spaces and quotes that word processors and web pages put in place of ASCII's."""
 _LINE_BREAK = re.compile(r"\r\r?\n|\r")
@@ -55,6 +57,14 @@ def read_text(
             f"{source} is too large: the limit is {TEXT_BYTES_MAX >> 20} MiB"
         )
     return _decode(data, source, comments, keep_newlines)
+
+
+def is_yaml(path: Path, text: str) -> bool:
+    """Tell YAML or JSON from TOML, by the file's extension or else its first line."""
+    suffix = path.suffix.lower()
+    return suffix in YAML_SUFFIXES or (
+        suffix != ".toml" and bool(_YAML_START.match(text))
+    )
 
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Any
 
 from msgspec import inspect
@@ -12,6 +14,8 @@ from revstore.common.quantities import parse_boolean, parse_by_name
 
 _WITH_UNIT = r"\s*[+-]?[\d.][\w.\s]*[^\W\d_]\s*|\s*\d+(_\d+)+\s*"
 """A number with a unit, or with underscores between its digits."""
+_TABLES = (inspect.DictType, inspect.StructType, inspect.TypedDictType)
+_LISTS = (inspect.CollectionType, inspect.TupleType)
 
 
 def field_name(key: str, fields: Collection[str]) -> str:
@@ -47,6 +51,36 @@ def parse_spelling(name: str, annotation: Any, value: object) -> object | None:
     if word in ("yes", "no", "on", "off") and inspect.BoolType() in kinds:
         return parse_boolean(word)
     return None
+
+
+def parse_container(annotation: Any, text: str) -> object | None:
+    """Parse a table or a list, in TOML or JSON. A list may also be ``a,b``.
+
+    Returns None if the text is meant as another type, which the option accepts too.
+
+    Raises:
+        ValueError: the text is malformed. The message does not quote it.
+    """
+    kinds = _alternatives(inspect.type_info(annotation))
+    containers = [kind for kind in kinds if isinstance(kind, _TABLES + _LISTS)]
+    if not containers:
+        return None
+    if text.lstrip().startswith(("{", "[")):
+        import tomllib
+
+        with suppress(ValueError, RecursionError):
+            parsed: object = json.loads(text)
+            return parsed
+        with suppress(ValueError, RecursionError):
+            (parsed,) = tomllib.loads(f"value = {text}").values()
+            return parsed
+    if any(kind not in (*containers, inspect.NoneType()) for kind in kinds):
+        return None
+    if isinstance(containers[0], _TABLES):
+        raise ValueError('expected a table, such as {key = "value"}')
+    if text.lstrip().startswith(("{", "[")):
+        raise ValueError('expected a list, such as ["a", "b"]')
+    return [item.strip() for item in text.split(",") if item.strip()]
 
 
 def _alternatives(info: inspect.Type) -> list[inspect.Type]:

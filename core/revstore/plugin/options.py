@@ -3,24 +3,29 @@
 Values from a file must already have the right type. Values from flags and environment
 variables are ``OptionText`` strings, which are converted to the model's types.
 Sizes, durations and choices may be text in either; see ``option_spellings``.
+A key of the form ``table.key`` sets one entry of an option that is a table.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Annotated, Any, get_args
+from typing import Annotated, Any, NamedTuple, get_args
 
 import msgspec
 
 from revstore.common.paths import absolute_path
 from revstore.common.suggest import close_matches
 from revstore.errors import ConfigError, PluginError
-from revstore.plugin.option_spellings import field_name, parse_spelling
+from revstore.plugin.kinds import ALL_KINDS
+from revstore.plugin.option_spellings import field_name, parse_container, parse_spelling
 from revstore.redaction import REDACTED, add_secret, redact
 
+OPTION_PREFIX = "REVSTORE_SET_"
 SECRET = msgspec.Meta(extra={"secret": True})
 """Marks an option of any type as secret: ``Annotated[bytes, SECRET]``."""
 Secret = Annotated[str, SECRET]
@@ -31,6 +36,95 @@ class OptionText(str):
     """An unparsed option value from a flag or an environment variable."""
 
     __slots__ = ()
+
+
+class PluginOption(NamedTuple):
+    """An option for a plugin that may or may not end up being used."""
+
+    kind: str
+    """Empty if not specified."""
+    plugin: str
+    name: str
+    value: Any
+    origin: str
+
+
+def parse_option_flag(text: str) -> PluginOption:
+    """Parse ``[kind.]plugin.option[.key]=value``. Raises: ConfigError."""
+    path, equals, value = text.partition("=")
+    parts = path.strip().split(".")
+    if not (equals and len(parts) > 1 and all(parts)):
+        # The value may be a secret, so show only what looks like an option's name.
+        shown = re.sub(r"(?s)([^\w.-]).+", r"\1...", text)
+        raise ConfigError(
+            f"flag --set: {shown!r} is not of the form plugin.option=value"
+        )
+    # Spaces after "=" belong to the value, unless there are some before it too.
+    value = value.strip() if path != path.rstrip() else value
+    has_kind = len(parts) > 2 and parts[0].lower() in ALL_KINDS
+    kind, plugin, *names = parts if has_kind else ["", *parts]
+    return PluginOption(kind, plugin, ".".join(names), OptionText(value), "flag --set")
+
+
+def option_variable(plugin: str, name: str = "") -> str:
+    """Return the environment variable that sets a plugin's option."""
+    return f"{OPTION_PREFIX}{plugin}_{name}".upper().replace("-", "_")
+
+
+def parse_option_variable(
+    variable: str, text: str, plugins: Iterable[str]
+) -> PluginOption | None:
+    """Return the option that a variable sets, or None if it is for none of ``plugins``."""
+    matches = [name for name in plugins if variable.startswith(option_variable(name))]
+    if not matches:
+        return None
+    plugin = max(matches, key=len)
+    name = variable.removeprefix(option_variable(plugin)).lower()
+    value = OptionText(text.rstrip("\r"))
+    return PluginOption("", plugin, name, value, f"environment {variable}")
+
+
+def as_text(value: Any) -> str:
+    """Spell an option's value for a flag or a variable."""
+    return str(value) if isinstance(value, str) else json.dumps(value, default=str)
+
+
+def mark_texts(value: Any) -> Any:
+    """Mark each string in a value as ``OptionText``."""
+    if isinstance(value, Mapping):
+        return {key: mark_texts(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return list(map(mark_texts, value))
+    return OptionText(value) if isinstance(value, str) else value
+
+
+def merge_options(
+    model: type[msgspec.Struct], pairs: Iterable[tuple[str, Any]], owner: str
+) -> dict[str, Any]:
+    """Return one value for each option, with its table or list parsed; later pairs win.
+
+    Raises:
+        ConfigError: an option is unknown, or is a malformed table or list.
+    """
+    types = {field.name: field.type for field in msgspec.structs.fields(model)}
+    given = [(key.split("."), value) for key, value in pairs]
+    for (key, *_), value in given:  # Before any error can quote one.
+        if is_secret(types.get(field_name(key, types))):
+            add_secret(value)
+    merged: dict[str, Any] = {}
+    for (key, *path), value in given:
+        if (name := field_name(key, types)) not in types:
+            raise ConfigError(_unknown_option(key, sorted(types), owner))
+        if isinstance(value, OptionText) and not path:
+            try:
+                parsed = parse_container(types[name], value)
+            except ValueError as exc:
+                raise ConfigError(f"option {name!r} for {owner}: {exc}") from None
+            value = value if parsed is None else mark_texts(parsed)
+            if is_secret(types[name]):
+                add_secret(value)
+        merged[name] = _with_entry(merged.get(name), path, value)
+    return merged
 
 
 def convert_options(
@@ -45,16 +139,10 @@ def convert_options(
         PluginError: the model cannot be instantiated.
     """
     fields = {field.name: field for field in msgspec.structs.fields(model)}
-    converted = {}
-    for key, value in values.items():
-        if (field := fields.get(field_name(key, fields))) and is_secret(field.type):
-            add_secret(value)
-    for key, value in values.items():
-        name = field_name(key, fields)
-        field = fields.get(name)
-        if field is None:
-            raise ConfigError(_unknown_option(key, sorted(fields), owner))
-        converted[name] = _convert_value(field.type, value, name, owner)
+    converted = {
+        name: _convert_value(fields[name].type, value, name, owner)
+        for name, value in merge_options(model, values.items(), owner).items()
+    }
     try:
         options = model(**converted)
     except ValueError as exc:
@@ -88,10 +176,11 @@ def redact_options(
     """Return options for display. An unknown option may be a misspelled secret."""
     fields = msgspec.structs.fields(model) if model else ()
     public = {field.name for field in fields if not is_secret(field.type)}
-    return {
-        key: value if field_name(key, public) in public or value == "" else REDACTED
-        for key, value in values.items()
-    }
+
+    def is_shown(key: str, value: Any) -> bool:
+        return field_name(key.partition(".")[0], public) in public or value == ""
+
+    return {k: v if is_shown(k, v) else REDACTED for k, v in values.items()}
 
 
 def safe_cause(error: BaseException) -> BaseException | None:
@@ -104,6 +193,20 @@ def _parts(annotation: Any) -> list[Any]:
     return [annotation, *(part for arg in get_args(annotation) for part in _parts(arg))]
 
 
+def _with_entry(table: Any, path: list[str], value: Any) -> Any:
+    """Return a copy of a table that has ``value`` at ``path``."""
+    if not path:
+        return value
+    entries = dict(table) if isinstance(table, Mapping) else {}
+    return entries | {path[0]: _with_entry(entries.get(path[0]), path[1:], value)}
+
+
+def _has_text(value: Any) -> bool:
+    if isinstance(value, dict | list):
+        return any(map(_has_text, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, OptionText)
+
+
 def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
     is_text = isinstance(value, OptionText)
     try:
@@ -112,7 +215,7 @@ def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
         return msgspec.convert(
             str(value) if is_text else value,
             expected,
-            strict=not is_text,
+            strict=not _has_text(value),
             dec_hook=_decode,
         )
     except (msgspec.ValidationError, ValueError) as exc:

@@ -16,6 +16,7 @@ from typing import Protocol, runtime_checkable
 
 import click
 
+from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
 from revstore.client import connect
 from revstore.client.raw import cancel_all
 from revstore.errors import ConfigError, PluginError, RevstoreError
@@ -72,7 +73,9 @@ class Extras:
 )
 @click.option("--console/--no-console", default=True, help="Serve the web console.")
 @click.option("--allow-writes", is_flag=True, help="Allow editing keys in the console.")
+@takes_plugin_options
 def demo(
+    given: GivenOptions,
     backends: str,
     data_dir: str | None,
     port: int | None,
@@ -100,6 +103,11 @@ def demo(
     capabilities = plugins.find("consensus", consensus).capabilities
     if len(names) > 1 and not capabilities.multi_member:
         raise ConfigError(f"consensus {consensus!r} runs one member; name one backend")
+    transports = {peer_transport, "grpc", "tcp"}
+    shared = [("consensus", consensus), ("wal", "segment")]
+    shared += [("transport", name) for name in transports]
+    environments = [given.environment_for([("backend", n), *shared]) for n in names]
+    given.check_used()
     port = port or _first_free_port(host, len(names))
     with ExitStack() as stack:
         root = Path(
@@ -107,7 +115,9 @@ def demo(
         )
         root.mkdir(parents=True, exist_ok=True)
         members = [
-            DemoMember(root / f"m{n + 1}", backend, host, port + PORT_STEP * n)
+            DemoMember(
+                root / f"m{n + 1}", backend, host, port + PORT_STEP * n, environments[n]
+            )
             for n, backend in enumerate(names)
         ]
         flags = [f"--consensus={consensus}", f"--peer-transport={peer_transport}"]

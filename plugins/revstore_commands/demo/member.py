@@ -19,7 +19,15 @@ STOP_TIMEOUT_S = 20.0
 class DemoMember:
     """A server process, and a channel for polling its status."""
 
-    def __init__(self, data_dir: Path, backend: str, host: str, port: int) -> None:
+    def __init__(
+        self,
+        data_dir: Path,
+        backend: str,
+        host: str,
+        port: int,
+        environment: dict[str, str] | None = None,
+    ) -> None:
+        self._environment = environment
         self.name = data_dir.name
         self.backend = backend
         self.data_dir = data_dir
@@ -47,7 +55,11 @@ class DemoMember:
         with self.log_path.open("ab") as log:
             # A new session shields members from Ctrl-C, so we can stop them one by one.
             self.process = await asyncio.create_subprocess_exec(
-                *self._command, stdout=log, stderr=log, start_new_session=True
+                *self._command,
+                stdout=log,
+                stderr=log,
+                env=self._environment,
+                start_new_session=True,
             )
 
     async def status(self) -> rpc_pb2.StatusResponse | None:

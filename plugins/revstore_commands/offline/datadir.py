@@ -24,7 +24,7 @@ from revstore_commands.offline.ownership import keeping_owner, warn_if_locked_ou
 from revstore_member.replica.damage import repair_files as files
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup.bootstrap import PluginFactory
-from revstore_member.replica.startup.checks import read_applied_index
+from revstore_member.replica.startup.checks import in_use_error, read_applied_index
 from revstore_member.replica.startup.datadir import (
     MEMBER,
     DataDir,
@@ -35,7 +35,6 @@ from revstore_member.replica.startup.stopped_member import (
     SourceOptions,
     StoppedMember,
     find_log,
-    in_use_error,
     open_stopped_member,
     save_for_startup,
 )

@@ -208,7 +208,7 @@ def _effective_values(
     for _, kind, plugin, options in loaded.selected_plugins():
         converted = manager.convert_options(kind, plugin, options)
         for option, value in manager.redact_options(kind, plugin, options).items():
-            field = field_name(option, converted.__struct_fields__)
+            field = field_name(option.partition(".")[0], converted.__struct_fields__)
             parsed = getattr(converted, field)
             if value != REDACTED and isinstance(parsed, int | float | str):
                 value = parsed

@@ -21,6 +21,7 @@ from revstore_commands.offline import check as checking
 from revstore_commands.offline.commands.restore import parse_arguments
 from revstore_commands.offline.commands.source import (
     Flags,
+    Side,
     source_config,
     source_options,
     source_settings,
@@ -74,12 +75,12 @@ def check(arguments: tuple[str, ...]) -> int:
 
 
 def _salvage(path: Path, target: Path, flags: Flags) -> Salvage:
-    old_flags = new_flags = flags
+    old_side = new_side = Side(flags)
     if path.is_dir():
         # The flags are the old member's, whose directory outranks their profile.
-        old_flags, new_flags = split_flags(path, flags, follows_profile=False)
-    source = source_options(member_settings(source_config(path, old_flags)))
-    loaded = load_config(new_flags)
+        old_side, new_side = split_flags(path, flags, follows_profile=False)
+    source = source_options(member_settings(source_config(path, *old_side)))
+    loaded = load_config(*new_side)
     output.warn(*loaded.warnings)
     warn_of_other_directory(path, loaded)
     if len(loaded.config.initial_cluster) > 1:

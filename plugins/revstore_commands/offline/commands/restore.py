@@ -148,16 +148,18 @@ def _plan_copy(
     path: Path, options: Mapping[str, str], flags: Flags
 ) -> tuple[SourceOptions, MemberSettings]:
     """Return a revstore member's options, and the settings for its copy."""
-    old_flags, new_flags = split_flags(path, flags, follows_profile=True)
+    old_side, new_side = split_flags(path, flags, follows_profile=True)
     if "from-config" in options:
-        old_config = source_config(path, {"config": options["from-config"]})
+        old_config = source_config(
+            path, {"config": options["from-config"]}, old_side.environ
+        )
         output.warn(*old_config.warnings)
         source = source_options(member_settings(old_config))
     else:
-        old = member_settings(source_config(path, old_flags))
+        old = member_settings(source_config(path, *old_side))
         # Its ``wal_dir`` is the copy's.
         source = SourceOptions(old.backend.options, old.wal.options)
-    loaded = _load_new_config(new_flags)
+    loaded = _load_new_config(*new_side)
     origin, old_backend = loaded.origins["backend"], read_manifest(path)["backend"]
     if origin.startswith("profile ") and loaded.config.backend != old_backend:
         output.warn(
@@ -167,9 +169,11 @@ def _plan_copy(
     return source, member_settings(loaded)
 
 
-def _load_new_config(flags: Flags) -> LoadedConfig:
+def _load_new_config(
+    flags: Flags, environ: Mapping[str, str] | None = None
+) -> LoadedConfig:
     """Load the new member's settings; refuse a directory other than the one named."""
-    loaded = load_config(flags)
+    loaded = load_config(flags, environ)
     actual = loaded.config.data_dir
     given = flags.get("data-dir") or actual
     # A repeated flag is a list, whose last value counts.

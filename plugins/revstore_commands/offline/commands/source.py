@@ -5,19 +5,32 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from revstore.cli import output
+from revstore.plugin.options import (
+    OPTION_PREFIX,
+    parse_option_flag,
+    parse_option_variable,
+)
 from revstore_commands.offline.member_files import inspect_manifest
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.startup.stopped_member import SourceOptions
 from revstore_member.server.config.builder import DEFAULT_ORIGIN
-from revstore_member.server.config.load import OPTION_PREFIX, LoadedConfig, load_config
+from revstore_member.server.config.load import LoadedConfig, load_config
 from revstore_member.server.member_settings import member_settings
 
 Flags = Mapping[str, str | list[str]]
 
 STORED_KINDS = ("backend", "wal")
 """The kinds of plugin that a data directory records."""
+
+
+class Side(NamedTuple):
+    """The sources of the settings for a stopped member, or for its copy."""
+
+    flags: Flags
+    environ: Mapping[str, str] | None = None
 
 
 def source_settings(path: Path, flags: Flags) -> MemberSettings:
@@ -32,12 +45,14 @@ def source_settings(path: Path, flags: Flags) -> MemberSettings:
     return member_settings(loaded)
 
 
-def source_config(path: Path, flags: Flags) -> LoadedConfig:
+def source_config(
+    path: Path, flags: Flags, environ: Mapping[str, str] | None = None
+) -> LoadedConfig:
     """Load the settings as ``serve`` would, with the plugins that ``path`` uses."""
     if path.is_dir():
         manifest = inspect_manifest(path)
         flags = {**flags, "backend": manifest["backend"], "wal": manifest["wal"]}
-    return load_config(flags)
+    return load_config(flags, environ)
 
 
 def warn_of_other_directory(path: Path, loaded: LoadedConfig) -> None:
@@ -56,8 +71,8 @@ def source_options(settings: MemberSettings) -> SourceOptions:
 
 def split_flags(
     path: Path, flags: Flags, *, follows_profile: bool
-) -> tuple[Flags, Flags]:
-    """Return the flags for a stopped member, and those for its copy.
+) -> tuple[Side, Side]:
+    """Return the flags and variables for a stopped member, and those for its copy.
 
     The copy keeps the member's plugins unless others are set; a profile counts only with
     ``follows_profile``. Each side gets the options of its own plugins.
@@ -74,12 +89,21 @@ def split_flags(
     }
     old = {manifest[kind] for kind in STORED_KINDS}
     new = {kept.get(kind, given.config.get(kind)) for kind in STORED_KINDS}
-    plugins = {text: _plugin_of(text) for text in flags.get("set", [])}
+    plugins = {
+        text: parse_option_flag(text).plugin.lower() for text in flags.get("set", [])
+    }
     old_options = [text for text, name in plugins.items() if name in old]
     new_options = [text for text, name in plugins.items() if name not in old - new]
-    return {**flags, "set": old_options}, {**flags, **kept, "set": new_options}
 
+    def variables_without(others: set[str]) -> dict[str, str]:
+        return {
+            variable: text
+            for variable, text in os.environ.items()
+            if not (option := parse_option_variable(variable, text, old | new))
+            or option.plugin not in others
+        }
 
-def _plugin_of(option: str) -> str:
-    """Return the plugin in ``[kind.]plugin.option=value``; empty if it is malformed."""
-    return "".join(option.partition("=")[0].split(".")[-2:-1]).strip().lower()
+    return (
+        Side({**flags, "set": old_options}, variables_without(new - old)),
+        Side({**flags, **kept, "set": new_options}, variables_without(old - new)),
+    )

@@ -34,6 +34,9 @@ from revstore_member.replica.startup.checks import (
     MemberStorage,
     check_log_range,
     check_start,
+    explaining_lock,
+    in_use_error,
+    is_used_log,
     read_applied_index,
 )
 from revstore_member.replica.startup.conf_entries import (
@@ -129,6 +132,7 @@ def open_replica(
             plugins,
             storage,
             None if storage.has_log else metadata,
+            len(initial),
             threaded,
             on_error,
         )
@@ -213,6 +217,7 @@ def _open_storage(
     plugins: PluginFactory,
     storage: MemberStorage,
     new_metadata: bytes | None,
+    founding_entries: int,
     threaded: bool,
     on_error: ExitStack,
 ) -> tuple[Backend, Wal]:
@@ -224,13 +229,19 @@ def _open_storage(
         IDS_FROM_LOG.member_id, IDS_FROM_LOG.cluster_id
     )
     name, options = settings.wal.name, dict(settings.wal.options)
-    wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
+    with explaining_lock(storage, "wal", name):
+        wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
     on_error.callback(close_quietly, wal.close)
+    if storage.is_new and is_used_log(wal, metadata, founding_entries):
+        raise in_use_error("wal", name)
     if new_metadata is None and wal.recovery().metadata == metadata:
         raise LostLogError(damaged(storage.wal, "has lost its log files"))
     name, options = settings.backend.name, dict(settings.backend.options)
-    backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
+    with explaining_lock(storage, "backend", name):
+        backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
     on_error.callback(close_quietly, backend.close)
+    if storage.is_new and read_applied_index(backend):
+        raise in_use_error("backend", name)
     finish_install(backend, wal, storage.inbox)
     applied = read_applied_index(backend)
     if not cache.is_cache(wal.recovery().metadata):

@@ -13,14 +13,15 @@ If a check fails, the data is left untouched and the error explains what to do.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
 
 from revstore.common import logs
 from revstore.common.damage import damaged
-from revstore.errors import ConfigError, OutdatedError
+from revstore.errors import ConfigError, CorruptionError, LockedError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
@@ -51,6 +52,38 @@ class MemberStorage(msgspec.Struct, frozen=True):
     notes: Files | None = None
     has_log: bool = False
     """If True, a missing log is an error instead of the sign of a new member."""
+    is_new: bool = False
+    """True if the directories were empty, so any data comes from somewhere else."""
+
+
+def in_use_error(kind: str, name: str) -> ConfigError:
+    """Return the error for a plugin that should have opened an empty store."""
+    return ConfigError(
+        f"the options of {kind} {name!r} point to a store that already has data, which "
+        "was not changed; give the new member a store of its own, or another "
+        f"--{kind}"
+    )
+
+
+@contextmanager
+def explaining_lock(storage: MemberStorage, kind: str, name: str) -> Iterator[None]:
+    """A new member's directory is its own, so a lock belongs to a store elsewhere."""
+    try:
+        yield
+    except LockedError as exc:
+        if storage.is_new:
+            raise in_use_error(kind, name) from exc
+        raise
+
+
+def is_used_log(wal: Wal, metadata: bytes, founding_entries: int) -> bool:
+    """Return True if a new member's log holds more than a failed first start leaves."""
+    try:
+        owner = entries.decode_metadata(wal.recovery().metadata)
+    except CorruptionError:  # Another program has created it.
+        return True
+    is_own = owner == entries.decode_metadata(metadata)
+    return not is_own or wal.last_index() > founding_entries
 
 
 def check_log_range(

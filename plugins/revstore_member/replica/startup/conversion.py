@@ -25,12 +25,11 @@ from revstore_member.replica.damage.scrubber import verify_rows
 from revstore_member.replica.external.cache import is_cache
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.space.counting import count_backend
-from revstore_member.replica.startup.checks import read_applied_index
+from revstore_member.replica.startup.checks import in_use_error, read_applied_index
 from revstore_member.replica.startup.datadir import MEMBER, manifest_backend
 from revstore_member.replica.startup.stopped_member import (
     SourceOptions,
     StoppedMember,
-    in_use_error,
     open_stopped_member,
     save_for_startup,
 )

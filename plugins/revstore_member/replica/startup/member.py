@@ -76,7 +76,12 @@ def open_member(
             and plugins.find("wal", settings.wal.name).capabilities.persistent
         )
         storage = MemberStorage(
-            directory.backend_path, directory.wal_path, inbox, files, has_log
+            directory.backend_path,
+            directory.wal_path,
+            inbox,
+            files,
+            has_log,
+            directory.is_new,
         )
         replica = open_replica(
             settings,

@@ -135,15 +135,6 @@ def save_for_startup(
     return SnapshotMeta(header.index, header.term, header.conf_state)
 
 
-def in_use_error(kind: str, name: str) -> ConfigError:
-    """Return the error for a plugin that should have opened an empty store."""
-    return ConfigError(
-        f"the options of {kind} {name!r} point to a store that already has data, which "
-        "was not changed; give the new member a store of its own, or another "
-        f"--{kind}"
-    )
-
-
 def empty_backend_error(path: Path) -> ConfigError:
     """Return the error for a backend that should have data."""
     name = read_manifest(path)["backend"]

@@ -14,7 +14,7 @@ from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS, OPTIONAL_KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
-from revstore.plugin.options import OptionText
+from revstore.plugin.options import OptionText, PluginOption
 from revstore_member.server.config import unsupported
 from revstore_member.server.config.flags import suggest_flag
 from revstore_member.server.config.formats import Format, format_value, parse_value
@@ -25,17 +25,6 @@ from revstore_member.server.config.setting import Setting
 DEFAULT_ORIGIN = "default"
 DIRECTORY_ORIGIN = "data directory"
 _DERIVED = "derived from"
-
-
-class PluginOption(NamedTuple):
-    """An option for a plugin that may or may not end up being used."""
-
-    kind: str
-    """Empty if not specified."""
-    plugin: str
-    name: str
-    value: Any
-    origin: str
 
 
 class IgnoredValue(NamedTuple):
@@ -279,8 +268,12 @@ class ConfigBuilder:
             kinds = [
                 k for k, used in tables if used == plugin and given_kind in ("", k)
             ]
-            field = name.replace("-", "_")
+            option, dot, key = name.partition(".")
+            field = option.replace("-", "_") + dot + key
             for kind in kinds:
+                tables[kind, plugin].pop(
+                    field, None
+                )  # A table's entries keep their order.
                 tables[kind, plugin][field] = value
                 self.origins[f"{kind}.{plugin}.{field}"] = origin
             is_transport = given_kind in ("", "transport")

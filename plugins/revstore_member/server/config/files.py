@@ -7,19 +7,16 @@ from pathlib import Path
 
 from revstore.common.file_kinds import EXPORT_KIND, file_kind, wrong_kind
 from revstore.common.suggest import did_you_mean
-from revstore.common.text_files import parse_toml, read_text
+from revstore.common.text_files import is_yaml, parse_toml, read_text
 from revstore.errors import ConfigError
 from revstore.plugin.kinds import ALL_KINDS
+from revstore.plugin.options import PluginOption
 from revstore_member.server.config.builder import (
     ConfigBuilder,
-    PluginOption,
     no_settings,
 )
 from revstore_member.server.config.formats import convert_toml
 from revstore_member.server.config.limits import FileSize
-
-YAML_SUFFIXES = (".yaml", ".yml", ".json")
-_YAML_START = re.compile(r"\s*(?:#.*\n\s*)*(?:---|\{|[\w\"'-]+:\s)")
 
 
 def read_file(path: Path, config: ConfigBuilder) -> None:
@@ -28,10 +25,10 @@ def read_file(path: Path, config: ConfigBuilder) -> None:
     Raises:
         ConfigError: the file cannot be read or parsed.
     """
-    text, suffix = read_text(path, comments=True), path.suffix.lower()
+    text = read_text(path, comments=True)
     if file_kind(path) == EXPORT_KIND:  # One record would pass as YAML.
         raise ConfigError(wrong_kind(path, "a configuration file"))
-    if suffix in YAML_SUFFIXES or (suffix != ".toml" and _YAML_START.match(text)):
+    if is_yaml(path, text):
         _add_yaml(text, path, config)
     else:
         _add_toml(text, path, config)

@@ -7,7 +7,6 @@ file, the plugins of an existing data directory, the profile, the defaults.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -19,13 +18,16 @@ from revstore.common.suggest import close_matches
 from revstore.errors import ConfigError, StorageError
 from revstore.plugin.kinds import KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
-from revstore.plugin.options import OptionText
+from revstore.plugin.options import (
+    OPTION_PREFIX,
+    parse_option_flag,
+    parse_option_variable,
+)
 from revstore_member.server.config import checks, ignored, unsupported
 from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.config.builder import (
     ConfigBuilder,
     IgnoredValue,
-    PluginOption,
 )
 from revstore_member.server.config.flags import COMMAND_FLAGS, ServerConfig
 from revstore_member.server.config.service_links import (
@@ -35,7 +37,6 @@ from revstore_member.server.config.service_links import (
 from revstore_member.server.config.setting import PLUGINS, RESTORE
 
 PREFIXES = ("ETCD_", "REVSTORE_")
-OPTION_PREFIX = "REVSTORE_SET_"
 
 RESERVED_VARIABLES = frozenset(
     {
@@ -289,43 +290,24 @@ def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> 
         names.append(config.stored_backend)
     if any(variable.startswith(OPTION_PREFIX) for variable in environ):
         names += config.other_transports()
-    plugins = {name.upper().replace("-", "_"): name for name in names}
     for variable, text in sorted(environ.items()):
         if not variable.startswith(OPTION_PREFIX):
             continue
         if is_linked_service(variable, environ):
             continue
-        rest, origin = variable.removeprefix(OPTION_PREFIX), f"environment {variable}"
-        if matches := [prefix for prefix in plugins if rest.startswith(f"{prefix}_")]:
-            prefix = max(matches, key=len)
-            name, value = (
-                rest.removeprefix(f"{prefix}_").lower(),
-                OptionText(text.rstrip("\r")),
-            )
-            config.options.append(
-                PluginOption("", plugins[prefix], name, value, origin)
-            )
+        if option := parse_option_variable(variable, text, names):
+            config.options.append(option)
         else:
+            plugins = {name.upper().replace("-", "_") for name in names}
             config.report_unused_option(
-                f"{origin}: no such plugin is in use; expected {OPTION_PREFIX}<PLUGIN>_"
-                f"<OPTION> with one of {', '.join(sorted(plugins))}"
+                f"environment {variable}: no such plugin is in use; expected "
+                f"{OPTION_PREFIX}<PLUGIN>_<OPTION> with one of {', '.join(sorted(plugins))}"
             )
 
 
 def _add_option_flags(config: ConfigBuilder, texts: str | list[str]) -> None:
-    """Add plugin options of the form ``[kind.]plugin.option=value``."""
     for text in [texts] if isinstance(texts, str) else texts:
-        path, equals, value = text.partition("=")
-        parts = path.strip().split(".")
-        # Spaces after "=" belong to the value, unless there are some before it too.
-        value = value.strip() if path != path.rstrip() else value
-        if equals and len(parts) in (2, 3) and all(parts):
-            kind, plugin, name = ["", *parts][-3:]
-            option = PluginOption(kind, plugin, name, OptionText(value), "flag --set")
-            config.options.append(option)
-        else:
-            # The value may be a secret, so show only what looks like an option's name.
-            shown = re.sub(r"(?s)([^\w.-]).+", r"\1...", text)
-            config.problems.append(
-                f"flag --set: {shown!r} is not of the form plugin.option=value"
-            )
+        try:
+            config.options.append(parse_option_flag(text))
+        except ConfigError as exc:
+            config.problems.append(str(exc))

@@ -1,0 +1,130 @@
+"""The suite judges a plugin as a member finds it, and blames the right cause."""
+
+import time
+
+import pytest
+
+import revstore
+from revstore.errors import ConfigError
+from revstore.plugin import PluginManager
+from revstore_conformance.checks import run_check
+from revstore_conformance.deadline import run_with_deadline
+from revstore_conformance.harness import Subject
+from revstore_conformance.verdict import Verdict
+from tests.conformance import outside_plugins
+
+pytestmark = pytest.mark.slow
+
+
+def run(root, check, kind="backend", call_timeout_s=0.0, **options):
+    subject = Subject(
+        kind=kind,
+        module=outside_plugins.__name__,
+        name="outside",
+        options=options,
+        quick=True,
+        call_timeout_s=call_timeout_s,
+    )
+    with subject.harness(root / check) as harness:
+        return run_check(subject.checks()[check], harness)
+
+
+def open_member(directory, kind, location):
+    plugins = PluginManager()
+    plugins.register(
+        outside_plugins.BACKEND if kind == "backend" else outside_plugins.LOG
+    )
+    settings = {kind: "outside", f"{kind}_options": {"location": str(location)}}
+    return revstore.open(directory, plugins=plugins, **settings)
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize(
+    ("engine", "check", "verdict"),
+    [
+        ("lmdb", "damage_is_detected", Verdict.UNSUPPORTED),
+        ("rocksdb", "damage_is_detected", Verdict.PASS),
+        ("memory", "power_cut_sync", Verdict.UNSUPPORTED),
+        ("memory", "fork", Verdict.PASS),
+    ],
+)
+def test_capabilities_are_the_opened_backends(tmp_path, engine, check, verdict):
+    """The descriptor has LMDB's, whichever engine the options choose."""
+    outcome = run(tmp_path, check, engine=engine)
+    assert outcome.verdict is verdict, outcome
+
+
+@pytest.mark.parametrize(
+    ("kind", "check", "verdict"),
+    [
+        ("backend", "kill_while_writing_sync", Verdict.PASS),
+        ("backend", "works_in_a_member", Verdict.PASS),
+        ("backend", "power_cut_sync", Verdict.NOT_RUN),
+        ("backend", "incomplete_files_are_refused", Verdict.NOT_RUN),
+        ("wal", "w04_append_replaces_later_entries", Verdict.PASS),
+        ("wal", "w07_corruption_is_reported", Verdict.NOT_RUN),
+    ],
+)
+def test_remote_engine_gets_a_location_for_each_store(tmp_path, kind, check, verdict):
+    """Child processes and members find it too; checks of files do not run."""
+    outcome = run(tmp_path, check, kind, location=f"{tmp_path}/remote/{{store}}")
+    assert outcome.verdict is verdict, outcome
+    assert verdict is Verdict.PASS or "outside its directory" in outcome.reason
+
+
+@pytest.mark.parametrize(
+    ("kind", "check"),
+    [("backend", "longest_key"), ("wal", "w04_append_replaces_later_entries")],
+)
+@pytest.mark.parametrize("is_used", [False, True])
+def test_one_location_for_all_stores_is_explained(tmp_path, kind, check, is_used):
+    """No check runs there, so a member's store keeps its data."""
+    location = tmp_path / "remote"
+    if is_used:
+        with open_member(tmp_path / "member", kind, location) as store:
+            store.put("key", "value")
+    outcome = run(tmp_path, check, kind, location=str(location))
+    assert outcome.verdict is Verdict.NOT_RUN
+    assert "{store}" in outcome.reason
+    if is_used:
+        with open_member(tmp_path / "member", kind, location) as store:
+            assert store.get("key").value == b"value"
+
+
+@pytest.mark.parametrize("kind", ["backend", "wal"])
+@pytest.mark.parametrize("is_running", [False, True])
+def test_new_member_on_a_used_store(tmp_path, kind, is_running):
+    """It is told which options to change, and the owner keeps its data."""
+    location = tmp_path / "remote"
+    with open_member(tmp_path / "first", kind, location) as store:
+        store.put("key", "value")
+        if not is_running:
+            store.close()
+        with pytest.raises(ConfigError, match=f"options of {kind} 'outside' point to"):
+            open_member(tmp_path / "second", kind, location)
+    with open_member(tmp_path / "first", kind, location) as store:
+        assert store.get("key").value == b"value"
+
+
+def test_slow_call_can_be_given_time(tmp_path):
+    """The report says how, and its command repeats the limit."""
+    late = run(tmp_path / "1", "longest_key", call_timeout_s=0.05, delay_s=3)
+    assert late.verdict is Verdict.FAIL
+    assert "raise --call-timeout" in late.explanation.cause
+    assert "--call-timeout 0.05" in late.explanation.replay
+    patient = run(tmp_path / "2", "longest_key", call_timeout_s=600, delay_s=0.2)
+    assert patient.verdict is Verdict.PASS
+
+
+def test_many_slow_calls_are_not_one_hung_call():
+    """Each call of a loop has the whole time limit."""
+    suite = {"__name__": "revstore_conformance.fake"}
+    exec("def check(call):\n    for _ in range(150): call()", suite)
+
+    def call():
+        time.sleep(0.01)
+
+    assert run_with_deadline(lambda: suite["check"](call), 0.3) is None
