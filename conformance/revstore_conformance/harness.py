@@ -188,9 +188,12 @@ class PluginUnderTest(Closing):
         """Start what all of a run's workers need; yield environment variables for them."""
         return nullcontext({})
 
-    def plugin_options(self, directory: Path | None = None) -> Any:
+    def plugin_options(self) -> Any:
+        return self._options_at(self._root)
+
+    def _options_at(self, directory: Path) -> Any:
         options = {**small_options(self.plugin), **self.subject.options}
-        options = self.locate(options | self.forced_options, directory or self._root)
+        options = self.locate(options | self.forced_options, directory)
         owner = f"{self.subject.kind} {self.subject.name!r}"
         return convert_options(self.plugin.options, mark_texts(options), owner)
 
@@ -209,8 +212,11 @@ class PluginUnderTest(Closing):
 
     def instantiate(self, *args: object) -> Any:
         # A backend or a log takes its directory first.
-        places = [arg for arg in args[:1] if isinstance(arg, Path)]
-        return recordable(self.plugin.factory(*args, self.plugin_options(*places)))
+        if args and isinstance(args[0], Path):
+            options = self._options_at(args[0])
+        else:
+            options = self.plugin_options()
+        return recordable(self.plugin.factory(*args, options))
 
     def prepare(self) -> None:
         """Find out what a check needs to know about the plugin. It has a time limit."""
