@@ -339,6 +339,9 @@ TIMEOUT_LEADER_TRANSFER = _etcd(
 INSTALLING = ApiError(
     Code.UNAVAILABLE, "revstore: this member is installing a snapshot; use another one"
 )
+AUTHENTICATOR_FAILED = ApiError(
+    Code.UNAVAILABLE, "revstore: the authenticator cannot check the password now"
+)
 NO_PASSWORD_USER = ApiError(
     Code.UNKNOWN, "auth: authentication failed, password was given for no password user"
 )

@@ -84,7 +84,7 @@ def health_after_call(error: ApiError) -> Health | None:
         return Health.DOWN
     if _is_degraded(error):
         return Health.DEGRADED
-    if error.code == Code.DEADLINE_EXCEEDED:
+    if error.code == Code.DEADLINE_EXCEEDED or error == errors.AUTHENTICATOR_FAILED:
         return Health.HEALTHY
     if error.code != Code.UNAVAILABLE:
         return None

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from revstore import errors
-from revstore.errors import ApiError, Code, Unavailable
+from revstore.errors import ApiError, Unavailable
 from revstore.interfaces.authenticator import TEXT_BYTES_MAX, Authenticator, Identity
 from revstore.types import ApplyResult
 from revstore_member.api.messages import RequestContext, on_success, reply_with
@@ -40,12 +40,6 @@ SLOTS = 8
 FAILURE_S = 0.5
 THREADS_MAX = 64
 """Includes the calls that have timed out, because a thread cannot be stopped."""
-
-UNAVAILABLE = ApiError(
-    Code.UNAVAILABLE,
-    "revstore: the authenticator cannot check the password now; try again, or see the "
-    "member's log",
-)
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
@@ -151,7 +145,7 @@ class OutsideLogins:
             return errors.AUTH_FAILED
         if isinstance(answer, _Failure):
             self._report(login.context, None, answer.reason)
-            return UNAVAILABLE
+            return errors.AUTHENTICATOR_FAILED
         outside = OutsideLogin(answer.user, answer.name, self._allows_root)
         if refusal := self._replica.auth.outside_refusal(outside):
             self._report(login.context, outside, refusal)

@@ -269,7 +269,7 @@ def test_every_way_in(directory, flags, tmp_path):
                 return await api.names(prefix="/app/")
 
         assert "/app/library" in asyncio.run(browse())
-        for name in ("root", "ROOT", "bob", "al*"):
+        for name in ("root", "ROOT", "bob", "al*", PASSWORD):
             assert log_in(member, name)["message"] == errors.AUTH_FAILED.message
 
         directory.process.send_signal(signal.SIGSTOP)

@@ -44,6 +44,9 @@ _SEE_HEALTH = "see 'revstore ctl endpoint health --cluster'"
 HINTS = {
     errors.USER_EMPTY.message: "authentication is enabled: set --user NAME",
     errors.AUTH_FAILED.message: "check the user name and password",
+    errors.AUTHENTICATOR_FAILED.message: (
+        "the member's log has the cause; users with a local password can still log in"
+    ),
     errors.PERMISSION_DENIED.message: (
         "grant the permission to one of the user's roles ('revstore ctl role "
         "grant-permission'), or use another user; maintenance needs the root role"

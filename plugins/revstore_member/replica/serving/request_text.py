@@ -33,6 +33,8 @@ def show_name(name: str) -> str:
 
 def request_text(request: Message) -> str:
     """Return a request's fields, cut after about ``TEXT_CHARACTERS_MAX``."""
+    if request.DESCRIPTOR.name == "AuthenticateRequest":
+        return ""  # Its name may be a password in the wrong field.
     text = ""
     for part in _parts(request):
         if len(text) > TEXT_CHARACTERS_MAX:

@@ -119,6 +119,7 @@ def test_health_after_call() -> None:
     assert health_after_call(errors.NOT_SUPPORTED_FOR_LEARNER) is Health.DEGRADED
     assert health_after_call(errors.TIMEOUT) is Health.HEALTHY
     assert health_after_call(errors.DEADLINE_EXCEEDED) is Health.HEALTHY
+    assert health_after_call(errors.AUTHENTICATOR_FAILED) is Health.HEALTHY
     assert health_after_call(errors.COMPACTED) is None
 
 

@@ -18,7 +18,6 @@ from revstore_member.api.outside_login import (
     FAILURE_S,
     SLOTS,
     THREADS_MAX,
-    UNAVAILABLE,
     OutsideLogins,
 )
 from revstore_member.api.service import build_table
@@ -281,7 +280,7 @@ def test_hanging_authenticator_holds_up_no_local_user(member, lines):
         calls = [member.begin_login(f"user{n}") for n in range(3 * SLOTS)]
         assert member.error_of(member.login("local")) is None
         member.advance(2 * TIMEOUT_S + 0.2)
-        assert {call.outcome for call in calls} == {UNAVAILABLE}
+        assert {call.outcome for call in calls} == {errors.AUTHENTICATOR_FAILED}
     assert len(member.threads) == THREADS_MAX
     assert "within 2 s" in lines("the authenticator has failed")[0]["error"]
     member.is_hung = False
@@ -315,7 +314,7 @@ def raising(error):
 def test_failure_refuses_the_login(member, lines, answer, logged):
     """The log says why, without the password, and the client learns nothing."""
     member.directory.answer = answer
-    assert member.try_login("ann") == UNAVAILABLE
+    assert member.try_login("ann") == errors.AUTHENTICATOR_FAILED
     (fields,) = lines("the authenticator has failed")
     assert logged in fields["error"]
 
