@@ -10,8 +10,10 @@ from revstore_library.client.sync import connect
 from revstore_library.embedded.open_sync import open_store as open
 from revstore_library.embedded.sharing.sync import SharedStore
 from revstore_library.embedded.sync import EmbeddedStore
+from revstore_library.store.mirror_snapshot import MirrorChange, MirrorSnapshot
 from revstore_library.store.rows import Rows
 from revstore_library.store.sync.lease import Lease
+from revstore_library.store.sync.mirror import Mirror
 from revstore_library.store.sync.store import Store, TypedStore, View
 from revstore_library.store.sync.transaction import Transaction
 from revstore_library.store.sync.watch import Watcher
@@ -44,6 +46,9 @@ __all__ = [
     "KeyValue",
     "Lease",
     "LeaseInfo",
+    "Mirror",
+    "MirrorChange",
+    "MirrorSnapshot",
     "Operation",
     "OutcomeUnknown",
     "Position",

@@ -5,6 +5,7 @@ from revstore_library.embedded.aio import AsyncEmbeddedStore
 from revstore_library.embedded.open_aio import open_store as open
 from revstore_library.embedded.sharing.aio import AsyncSharedStore
 from revstore_library.store.aio.lease import AsyncLease
+from revstore_library.store.aio.mirror import AsyncMirror
 from revstore_library.store.aio.store import AsyncStore, AsyncTypedStore, AsyncView
 from revstore_library.store.aio.transaction import AsyncTransaction
 from revstore_library.store.aio.watch import AsyncWatcher
@@ -13,6 +14,7 @@ from revstore_library.store.rows import AsyncRows
 __all__ = [
     "AsyncEmbeddedStore",
     "AsyncLease",
+    "AsyncMirror",
     "AsyncOpening",
     "AsyncRows",
     "AsyncSharedStore",

@@ -46,6 +46,8 @@ class CallOptions(msgspec.Struct, frozen=True):
     """If true, a leaderless member rejects every call, and ends its streams."""
     serializable: bool = False
     """Read from one member without a quorum; the result may be stale."""
+    resume_watches: bool = True
+    """If false, a watch is canceled when its stream breaks."""
 
     def __post_init__(self) -> None:
         deadline_after(self.timeout_s)

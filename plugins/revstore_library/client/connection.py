@@ -213,7 +213,15 @@ class AsyncClusterConnection(AsyncConnection):
 
     def watch(self, request: rpc_pb2.WatchCreateRequest, seen: int = 0) -> AsyncFeed:
         stream = self.owner.resources.streams[bool(self.options.require_leader)]
-        return StreamFeed(stream, request, seen, self.options.timeout_s)
+        resumes = self.options.resume_watches
+        return StreamFeed(
+            stream, request, seen, self.options.timeout_s, resumes=resumes
+        )
+
+    def for_mirror(self) -> AsyncClusterConnection:
+        timeout_s = self.options.timeout_s
+        options = CallOptions(timeout_s, require_leader=True, resume_watches=False)
+        return AsyncClusterConnection(self.owner, options)
 
     async def renew(self, lease_id: int) -> int:
         return await self.owner.resources.renewer.renew_once(lease_id, self.options)

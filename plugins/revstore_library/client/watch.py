@@ -144,11 +144,13 @@ class StreamFeed(AsyncFeed):
         request: rpc_pb2.WatchCreateRequest,
         seen: int,
         timeout_s: float | None,
+        *,
+        resumes: bool = True,
     ) -> None:
         self._stream = stream
         self._timeout_s = timeout_s
         self._changed = asyncio.Event()
-        self._watch = ClientWatch(request, self._changed.set, seen)
+        self._watch = ClientWatch(request, self._changed.set, seen, resumes=resumes)
         stream.add(self._watch)
         self._closed = False
 

@@ -54,6 +54,8 @@ class ClientWatch:
     """The member's revision when it first created the watch."""
     cluster_id: int = 0
     """0 until a response has had one; a proxy may leave it out."""
+    resumes: bool = True
+    """If false, it ends with the stream on which it was created."""
     server_id: int | None = None
     """Set while the watch is active on the current stream."""
     created: bool = False
@@ -157,8 +159,10 @@ class WatchSession:
     def handle_disconnect(self) -> None:
         self._sink = None
         self._creating.clear()
-        for watch in self.watches:
+        for watch in tuple(self.watches):
             self._deactivate(watch)
+            if watch.created and not watch.resumes:
+                self.fail(watch, WatchCanceled("the connection was lost"))
 
     def handle_response(self, response: rpc_pb2.WatchResponse) -> bool:
         """Handle a response; return True if a watch was created or advanced.

@@ -29,14 +29,14 @@ class AsyncBackground:
     def __init__(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._task = asyncio.create_task(function())
 
-    async def stop(self) -> None:
+    async def stop(self, timeout_s: float | None = None) -> None:
         """Cancel the function, and wait for its end."""
         self._task.cancel()
-        await self.join()
+        await self.join(timeout_s)
 
-    async def join(self) -> None:
+    async def join(self, timeout_s: float | None = None) -> None:
         """Wait for the function's end."""
-        await asyncio.wait([self._task])
+        await asyncio.wait([self._task], timeout=timeout_s)
 
 
 class Background:
@@ -46,14 +46,14 @@ class Background:
         self._thread = threading.Thread(target=function, name="revstore", daemon=True)
         self._thread.start()
 
-    def stop(self) -> None:
+    def stop(self, timeout_s: float | None = None) -> None:
         """Wait for the function's end, which the caller must have arranged."""
-        self.join()
+        self.join(timeout_s)
 
-    def join(self) -> None:
+    def join(self, timeout_s: float | None = None) -> None:
         """Wait for the function's end, unless that is the caller."""
         if self._thread is not threading.current_thread():
-            self._thread.join()
+            self._thread.join(timeout_s)
 
 
 class AsyncFlow:

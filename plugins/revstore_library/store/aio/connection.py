@@ -125,6 +125,13 @@ class AsyncConnection(ABC):
     def is_closed(self) -> bool:
         """True once the program has closed the store."""
 
+    def for_mirror(self) -> AsyncConnection:
+        """Return a connection whose reads and watches need a member with a leader.
+
+        Its watches are canceled if they lose a server, which may be restored meanwhile.
+        """
+        return self
+
     @abstractmethod
     def clock(self) -> float:
         """Return the current monotonic time in seconds."""

@@ -63,6 +63,7 @@ from revstore_library.store.values import (
 )
 
 if TYPE_CHECKING:
+    from revstore_library.store.aio.mirror import AsyncMirror
     from revstore_library.store.aio.transaction import AsyncTransaction
 
 PROGRESS_RETRY_S = 0.05
@@ -564,6 +565,28 @@ class AsyncBaseStore(AsyncView[V], AsyncAccess[V, W], AsyncClosing):
         if not deletes:
             request.filters.append(request.NODELETE)
         return AsyncWatcher(self._connection, request, after, self._converter)
+
+    @opening
+    async def mirror(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        max_lag_s: float = 5.0,
+    ) -> AsyncMirror[V]:
+        """Copy the selected keys (by default, all) into memory, and keep them current.
+
+        Use the call in a with block. It returns once the copy is complete, and until
+        then raises the errors of ``range`` and ``watch``. The mirror counts as
+        ``in_sync`` while it is known to be at most ``max_lag_s`` behind.
+        """
+        # Imported here, because most programs need none.
+        from revstore_library.store.aio.mirror import start_mirror
+
+        span = make_span(key, prefix, start, end)
+        return await start_mirror(self._connection, span, self._converter, max_lag_s)
 
     @opening
     async def lease(

@@ -63,6 +63,7 @@ from revstore_library.store.values import (
 )
 
 if TYPE_CHECKING:
+    from revstore_library.store.sync.mirror import Mirror
     from revstore_library.store.sync.transaction import Transaction
 
 PROGRESS_RETRY_S = 0.05
@@ -560,6 +561,27 @@ class BaseStore(View[V], Access[V, W], Closing):
         if not deletes:
             request.filters.append(request.NODELETE)
         return Watcher(self._connection, request, after, self._converter)
+
+    def mirror(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        start: Key | None = None,
+        end: Key | None = None,
+        max_lag_s: float = 5.0,
+    ) -> Mirror[V]:
+        """Copy the selected keys (by default, all) into memory, and keep them current.
+
+        Use the call in a with block. It returns once the copy is complete, and until
+        then raises the errors of ``range`` and ``watch``. The mirror counts as
+        ``in_sync`` while it is known to be at most ``max_lag_s`` behind.
+        """
+        # Imported here, because most programs need none.
+        from revstore_library.store.sync.mirror import start_mirror
+
+        span = make_span(key, prefix, start, end)
+        return start_mirror(self._connection, span, self._converter, max_lag_s)
 
     def lease(self, ttl_s: int, *, lease_id: int = 0, keep: bool = False) -> Lease:
         """Grant a lease. When it expires or is revoked, its keys are deleted.
