@@ -18,7 +18,7 @@ from revstore.errors import ConfigError, UsageError
 from revstore.interfaces.external_log import TemporaryService
 from revstore.interfaces.transport import TransportCapabilities
 from revstore.plugin.external_logs import find_driver, open_external_log
-from revstore.plugin.kinds import Kind
+from revstore.plugin.kinds import NO_LAYER, Kind
 from revstore.plugin.manager import ETCD_SCHEMES, PluginManager
 from revstore.plugin.options import OptionText
 
@@ -33,6 +33,7 @@ ROLES: Mapping[str, Kind] = {
     PEER_TRANSPORT: "transport",
 }
 """The server flags that choose a part, and the kind of plugin that each takes."""
+LAYER = "layer"
 OPTION = re.compile(r"[\w.-]+=")
 
 
@@ -44,6 +45,10 @@ class Part(msgspec.Struct, frozen=True):
     options: dict[str, str] = {}
 
     @property
+    def kind(self) -> Kind:
+        return "layer" if self.role == LAYER else ROLES[self.role]
+
+    @property
     def typed_options(self) -> dict[str, Any]:
         """The options, as ``PluginManager`` takes them."""
         return {name: OptionText(text) for name, text in self.options.items()}
@@ -51,8 +56,7 @@ class Part(msgspec.Struct, frozen=True):
     @property
     def label(self) -> str:
         """The name and options, without secrets."""
-        kind = ROLES[self.role]
-        shown = PluginManager().redact_options(kind, self.name, self.options)
+        shown = PluginManager().redact_options(self.kind, self.name, self.options)
         options = ",".join(f"{name}={value}" for name, value in shown.items())
         return f"{self.name}:{options}" if options else self.name
 
@@ -102,6 +106,22 @@ def parse_part(role: str, text: str, members: int) -> Part:
     if problem := find_problem(part, members):
         raise UsageError(f"--{role} {part.name} {problem}")
     return part
+
+
+def parse_layers(text: str) -> tuple[Part, ...]:
+    """Parse ``none``, or layers joined by ``+``, and check that they can be used."""
+    if text == NO_LAYER:
+        return ()
+    layers = tuple(Part(LAYER, *split_options(each)) for each in text.split("+"))
+    if len({layer.name for layer in layers}) < len(layers):
+        raise UsageError("--layer names a plugin twice")
+    for layer in layers:
+        try:
+            PluginManager().make_layer(layer.name, layer.typed_options)
+        except ConfigError as exc:
+            hint = f"here, write --layer {layer.name}:OPTION=VALUE"
+            raise UsageError(f"{exc}; {hint}") from exc
+    return layers
 
 
 def find_problem(part: Part, members: int) -> str:

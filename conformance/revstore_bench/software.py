@@ -63,9 +63,7 @@ def _backend(subject: Subject) -> Software:
 
 def _part(part: Part) -> Software:
     options = part.label.partition(":")[2]
-    return Software(
-        part.role, part.name, _version(ROLES[part.role], part.name), options
-    )
+    return Software(part.role, part.name, _version(part.kind, part.name), options)
 
 
 def _parts(subject: Subject, level: str) -> Iterator[Part]:
@@ -77,6 +75,7 @@ def _parts(subject: Subject, level: str) -> Iterator[Part]:
         else:
             default = getattr(ServerConfig(), role.replace("-", "_"))
             yield chosen.get(role, Part(role, default))
+    yield from subject.layers
 
 
 def _flag(subject: Subject, role: str) -> str:

@@ -19,7 +19,15 @@ from revstore.interfaces.backend import Durability
 from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
-from revstore_bench.parts import CONSENSUS, ROLES, WAL, Part, parse_part, split_options
+from revstore_bench.parts import (
+    CONSENSUS,
+    ROLES,
+    WAL,
+    Part,
+    parse_layers,
+    parse_part,
+    split_options,
+)
 from revstore_member.replica.settings import FLUSH_INTERVAL_S
 
 RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
@@ -54,6 +62,7 @@ class Subject(msgspec.Struct, frozen=True):
     """Artificial slowdown per operation kind, as a fraction of its duration."""
     parts: dict[str, Part] = {}
     """The other plugins that were chosen, by their role."""
+    layers: tuple[Part, ...] = ()
 
     @property
     def durability(self) -> str:
@@ -114,7 +123,9 @@ class Subject(msgspec.Struct, frozen=True):
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for ``revstore.open``."""
         server, wal, backend = self._sections().values()
+        layers = {layer.name: layer.typed_options for layer in self.layers}
         return {
+            **({"layer": layers} if layers else {}),
             "backend_options": {k: OptionText(v) for k, v in backend.items()},
             "wal": server.get(WAL),
             "wal_options": {k: OptionText(v) for k, v in wal.items()},
@@ -131,6 +142,11 @@ class Subject(msgspec.Struct, frozen=True):
         flags += [f"--set={self.backend}.{k}={v}" for k, v in backend.items()]
         for role, part in self.parts.items():
             flags += part.flags() if role != WAL else []
+        if self.layers:
+            flags.append(f"--layer={','.join(layer.name for layer in self.layers)}")
+        for layer in self.layers:
+            prefix = f"--set=layer.{layer.name}"
+            flags += [f"{prefix}.{k}={v}" for k, v in layer.options.items()]
         return [*flags, *self.extra_flags]
 
     def all_options(self) -> dict[str, Any]:
@@ -244,20 +260,43 @@ def _with_parts(
             yield replace(subject, name=" + ".join(labels), parts=by_role)
 
 
+def _with_layers(
+    subjects: Sequence[Subject], texts: Sequence[str]
+) -> Iterator[Subject]:
+    """Combine each subject with each choice of layers."""
+    choices = list(map(parse_layers, texts))
+    for subject in subjects:
+        if not choices or subject.backend in (*RAW, ETCD):
+            yield subject
+            continue
+        for layers in choices:
+            # A key file's path would make a long name, and says nothing about the cost.
+            is_clear = sum(_names(layers) == _names(other) for other in choices) == 1
+            labels = _names(layers) if is_clear else [layer.label for layer in layers]
+            name = " + ".join([subject.name, *labels])
+            yield replace(subject, name=name, layers=layers)
+
+
+def _names(layers: Sequence[Part]) -> list[str]:
+    return [layer.name for layer in layers]
+
+
 def parse_subjects(
     names: Sequence[str],
     level: str,
     parts: Mapping[str, Sequence[str]] | None = None,
     given: GivenOptions | None = None,
+    layers: Sequence[str] = (),
 ) -> list[Subject]:
     """Parse subjects and check that they can run at ``level``.
 
-    ``parts`` lists the plugins to try with each backend, by their role. An option in
-    a name outranks the same one in ``given``.
+    ``parts`` lists the plugins to try with each backend, by their role, and ``layers``
+    the values of ``--layer``. An option in a name outranks the same one in ``given``.
     """
     subjects: list[Subject] = []
     public_names: list[str] = []
-    for subject in _with_parts(list(map(parse_subject, names)), parts or {}, level):
+    combined = list(_with_parts(list(map(parse_subject, names)), parts or {}, level))
+    for subject in _with_layers(combined, layers):
         public_names.append(name := subject.name)
         if copies := public_names.count(name) - 1:
             # Comparing a subject with itself reveals the noise level.

@@ -19,6 +19,7 @@ from revstore.interfaces import (
     channel,
     consensus,
     external_log,
+    layer,
     listener,
     peers,
     transport,
@@ -39,6 +40,7 @@ _SECTIONS = {
     "Authenticator": (authenticator, ["Authenticator"]),
     "Listener": (listener, ["Listener"]),
     "Changes": (changes, ["ChangeListener"]),
+    "Layer": (layer, ["Layer"]),
 }
 
 _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)

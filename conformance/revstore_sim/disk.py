@@ -26,6 +26,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.consensus import Consensus, ConsensusStart
+from revstore.interfaces.layer import Layer
 from revstore.interfaces.policy import Policy
 from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState
@@ -332,6 +333,9 @@ class SimulatedPlugins:
         self, name: str, options: Mapping[str, Any] | None = None
     ) -> Policy:
         return plugins().make_policy(name, options)
+
+    def make_layer(self, name: str, options: Mapping[str, Any] | None = None) -> Layer:
+        return plugins().make_layer(name, options)
 
 
 def check_corruption_detection(

@@ -74,7 +74,8 @@ NAMES: dict[str, dict[str, str]] = {
         "revstore.plugin.listeners": "restore_flags",
         "revstore_member.backup.file": "is_bare",
         "revstore_commands.offline.commands.files": """
-            defragment_directory open_versions summarize_backup temporary_copy
+            copy_variables defragment_directory open_versions summarize_backup
+            temporary_copy
         """,
         "revstore_commands.offline.commands.source": "Flags",
         "revstore_commands.offline.replay": "scratch_store",

@@ -19,6 +19,9 @@ CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 DIRECTORY_FORMAT = 2
 """Version of the data directory. In format 2, its log may hold entries that were applied
 by etcd's rules. A program that knows only format 1 would replay them to another state."""
+LAYERED_FORMAT = 3
+"""Version of a data directory with layers, whose values a program that knows only
+format 2 would take for damage."""
 ROW_FORMAT = 3
 """Version of the rows in the backend; ``revstore version`` calls it the data format."""
 

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from revstore.errors import CorruptionError, StorageError
+from revstore.errors import CorruptionError
 from revstore.interfaces.listener import LogPosition, Replayer
 from revstore_archive.catalog import Moment, Span, read_timeline
 from revstore_archive.downloads import prefetch
@@ -80,18 +80,13 @@ class SpanReader:
         if self._base.is_stand_in:
             self._load_parent(replayer, scratch)
             return
-        file = scratch / "base.db"
-        try:
-            with file.open("wb") as output:
-                for part in self.parts():
-                    output.write(part)
-                    progress(len(part))
-            replayer.load(file)
-        except OSError as exc:
-            hint = "set TMPDIR to a directory with more space"
-            raise StorageError(f"cannot write {file}: {exc}; {hint}") from exc
-        finally:
-            file.unlink(missing_ok=True)
+
+        def chunks() -> Iterator[bytes]:
+            for part in self.parts():
+                yield part
+                progress(len(part))
+
+        replayer.load_chunks(chunks(), scratch / "base.db")
 
     def _load_parent(self, replayer: Replayer, scratch: Path) -> None:
         """Rebuild the store's first state, its *parent*, in place of a base.

@@ -101,8 +101,8 @@ for _name, _kind in EXAMPLES.items():
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
     globals()[f"test_{_name}"] = SAMPLED(shipped_test(_example))
-# See tests/plugins/postgres for the one that is left out.
-for _name in sorted(BUILTIN.keys() - {"postgres"}):
+# See tests/plugins/postgres and test_layer_suite.py for those that are left out.
+for _name in sorted(BUILTIN.keys() - {"postgres", "encrypt"}):
     globals()[f"test_{_name}"] = shipped_test(find(_name))
 for _name, _options in VARIANTS.items():
     _variant = find(_name.partition("-")[0], options=_options, quick=True)

@@ -87,6 +87,13 @@ def comparison_options(preset: Preset) -> options.Decorator:
             for role, text in PARTS.items()
         ),
         click.option(
+            "--layer",
+            "layers",
+            multiple=True,
+            metavar="NAME[+NAME]",
+            help="Layers to compare, or none (repeatable).",
+        ),
+        click.option(
             "--workload",
             "workload_names",
             multiple=True,
@@ -160,6 +167,7 @@ def _compare(
     preset: Preset,
     forms: Forms,
     names: tuple[str, ...],
+    layers: tuple[str, ...],
     workload_names: tuple[str, ...],
     size_names: tuple[str, ...],
     level: str | None,
@@ -172,13 +180,15 @@ def _compare(
     **choices: tuple[str, ...],
 ) -> None:
     parts = {role: choices[role.replace("-", "_")] for role in ROLES}
-    if not names and not any(parts.values()):
+    if not (names or layers or any(parts.values())):
         raise click.UsageError("name the backends to compare, such as: lmdb rocksdb")
     level = level or _level_for_parts(parts) or preset.level
     if preset is COMPARE_PRESET and level != EMBEDDED:
         preset = SERVERS_PRESET
     minutes = minutes or preset.minutes
-    subjects = parse_subjects(names or ["lmdb"], level or EMBEDDED, parts, given)
+    subjects = parse_subjects(
+        names or ["lmdb"], level or EMBEDDED, parts, given, layers
+    )
     sizes = parse_sizes(size_names)
     workloads = _select(workload_names, preset, level, max(sizes, default=0))
     disks = parse_disks(disk_names)

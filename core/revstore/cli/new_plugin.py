@@ -17,11 +17,12 @@ EXAMPLES = {
     "external-log": "sharedfile",
     "authenticator": "ldapauth",
     "listener": "sqlitefeed",
+    "layer": "deflate",
 }
 """The example that ``plugins new`` copies for each kind of plugin."""
 
-_SHIPPED = """archive bench commands conformance etcd features grpc grpcio http2 library
-lmdb member memory net postgres raft rocksdb sim solo tcp wal"""
+_SHIPPED = """archive bench commands conformance encrypt etcd features grpc grpcio http2
+library lmdb member memory net postgres raft rocksdb sim solo tcp wal"""
 """The names of revstore's own ``revstore_NAME`` packages."""
 _FILES = "README.md pyproject.toml .github/*/*.yml src/*/*.py src/*/py.typed tests/*.py"
 """An example in a clone may also hold build output or a virtual environment."""

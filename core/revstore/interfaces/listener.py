@@ -24,7 +24,7 @@ F-08  Every call returns.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -257,6 +257,14 @@ class Replayer(ABC):
         Raises:
             StorageError: the file is corrupt, or the disk failed.
         """
+
+    def load_chunks(self, chunks: Iterable[bytes], file: Path) -> None:
+        """Like ``load``, for a backup that is not a file yet. Raises: as ``load``.
+
+        ``file`` is a free path in the scratch directory. Unlike a file that the caller
+        writes, this one has the layers of the store that is being restored.
+        """
+        raise StorageError(f"{type(self).__name__} can only start from a backup")
 
     def clear(self) -> None:
         """Replace the state with an empty store's. Raises: StorageError."""

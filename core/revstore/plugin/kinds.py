@@ -27,6 +27,8 @@ Kind = Literal[
 KINDS: tuple[Kind, ...] = ("consensus", "transport", "wal", "backend")
 OPTIONAL_KINDS: tuple[Kind, ...] = ("policy", "authenticator", "layer")
 ALL_KINDS = (*KINDS, *OPTIONAL_KINDS)
+NO_LAYER = "none"
+"""The ``layer`` that removes a directory's layers. An empty setting keeps them."""
 
 DESCRIPTORS: dict[Kind, type[Plugin]] = {
     "consensus": ConsensusPlugin,

@@ -27,6 +27,7 @@ BUILTIN: dict[str, tuple[str, str]] = {
     "lmdb": ("backend", "revstore_lmdb.plugin"),
     "rocksdb": ("backend", "revstore_rocksdb.plugin"),
     "memory": ("backend", "revstore_memory.plugin"),
+    "encrypt": ("layer", "revstore_encrypt.plugin"),
 }
 """Each built-in plugin's kind and module. This duplicates our entry points (a test
 keeps them in sync) so that startup need not scan every installed distribution.

@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from revstore.cli import output
-from revstore.cli.files import Flags, temporary_copy
+from revstore.cli.files import Flags, copy_variables, temporary_copy
 from revstore.errors import StorageError
 from revstore_commands.ctl.progress import Progress, no_progress
 
@@ -46,7 +46,10 @@ def serve_copy(
         if not _SOCKET_PATH.fullmatch(str(path)):
             path = Path(stack.enter_context(TemporaryDirectory(dir="/tmp")), "socket")
         log = directory.with_name("server.log")
-        server = stack.enter_context(_start(directory, f"unix://{path}", log))
+        variables = copy_variables(source, flags)
+        server = stack.enter_context(
+            _start(directory, f"unix://{path}", log, variables)
+        )
         while not _is_listening(path):
             if server.poll() is not None:
                 reason = log.read_text(errors="replace").strip().rpartition("\n")[2]
@@ -55,7 +58,9 @@ def serve_copy(
         yield f"unix://{path}"
 
 
-def _start(directory: Path, url: str, log: Path) -> subprocess.Popen[bytes]:
+def _start(
+    directory: Path, url: str, log: Path, variables: dict[str, str]
+) -> subprocess.Popen[bytes]:
     """Start the server. Leaving the result's with block closes its input, and waits."""
     command = [
         *(sys.executable, "-P", "-m", "revstore_commands.ctl.copy_server", "serve"),
@@ -71,7 +76,7 @@ def _start(directory: Path, url: str, log: Path) -> subprocess.Popen[bytes]:
     with log.open("wb") as file:
         return subprocess.Popen(
             command,
-            env=environment,
+            env=environment | variables,
             stdin=subprocess.PIPE,
             stdout=file,
             stderr=file,

@@ -23,8 +23,13 @@ from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 from revstore_commands.offline.ownership import keeping_owner, warn_if_locked_out
 from revstore_member.replica.damage import repair_files as files
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import PluginFactory
-from revstore_member.replica.startup.checks import in_use_error, read_applied_index
+from revstore_member.replica.startup.bootstrap import (
+    PluginFactory,
+    make_layers,
+    open_backend,
+    open_wal,
+)
+from revstore_member.replica.startup.checks import in_use_error, is_used_backend
 from revstore_member.replica.startup.datadir import (
     MEMBER,
     DataDir,
@@ -41,7 +46,6 @@ from revstore_member.replica.startup.stopped_member import (
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from revstore_member.state.apply import entries
 from revstore_member.state.apply.cluster import ClusterState
-from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.store import Store
 
 
@@ -117,7 +121,10 @@ def check_is_new(target: Path, source: Path | None = None) -> None:
 
 @contextmanager
 def new_directory(
-    settings: MemberSettings, source: Path | None = None, marks: Iterable[str] = ()
+    settings: MemberSettings,
+    plugins: PluginFactory,
+    source: Path | None = None,
+    marks: Iterable[str] = (),
 ) -> Iterator[DataDir]:
     """Create a data directory, and mark it complete if the block succeeds.
 
@@ -129,9 +136,10 @@ def new_directory(
     # etcd usually runs as another user than revstore.
     predecessor = source if source and has_data(source) else None
     names = settings.backend.name, settings.wal.name
+    layers = make_layers(plugins, settings.layers)
     with (
         keeping_owner(path, settings.wal_dir, predecessor),
-        closing(DataDir(path, settings.wal_dir, *names)) as directory,
+        closing(DataDir(path, settings.wal_dir, *names, layers)) as directory,
     ):
         if not directory.is_new:  # Another process got there first.
             check_is_new(path)
@@ -157,21 +165,22 @@ class MemberBuilder:
     ) -> tuple[int, SnapshotMeta]:
         """Create, ``load`` and sync the backend; return its revision and position."""
         choice, path = self.settings.backend, self.directory.backend_path
+        layers = self.directory.layers
         try:
-            backend = self.plugins.make_backend(
-                choice.name, path, tables.KEYSPACES, dict(choice.options)
-            )
+            backend = open_backend(self.plugins, choice, path, layers)
         except LockedError as exc:  # The directory is ours, so it opened another place.
             raise in_use_error("backend", choice.name) from exc
         with closing(backend):
-            if read_applied_index(backend):
+            if is_used_backend(backend):
                 raise in_use_error("backend", choice.name)
             store = load(backend)
             store.flushes.flush(sync=True)
             conf = ClusterState(store).conf_state() or ConfState()
             store.close()
             if not backend.capabilities.persistent:
-                inbox = FileInbox(self.directory.path / "member" / "snapshot.in")
+                inbox = FileInbox(
+                    self.directory.path / MEMBER / "snapshot.in", layers=layers
+                )
                 ids = self.identity
                 save_for_startup(backend, inbox, ids.member_id, ids.cluster_id)
         return store.revision, SnapshotMeta(
@@ -188,9 +197,8 @@ class MemberBuilder:
         """
         choice, ids = self.settings.wal, self.identity
         metadata = entries.encode_metadata(ids.member_id, ids.cluster_id, ids.log_id)
-        wal = self.plugins.make_wal(
-            choice.name, self.directory.wal_path, metadata, False, dict(choice.options)
-        )
+        path, layers = self.directory.wal_path, self.directory.layers
+        wal = open_wal(self.plugins, choice, path, layers, metadata)
         with closing(wal):
             if wal.recovery().metadata != metadata:
                 raise in_use_error("wal", choice.name)

@@ -37,9 +37,10 @@ def defragment(
     if manifest_backend(path) is None:
         raise ConfigError(wrong_kind(path, "a revstore data directory"))
     with ExitStack() as stack:
-        backend = open_existing(path, options, plugins, stack).backend
+        backend, _, directory = open_existing(path, options, plugins, stack)
         if backend.capabilities.persistent and not read_applied_index(backend):
             raise empty_backend_error(path)
+        directory.record_layers()
         before = backend.stats().size_bytes
         # The member's quota is unknown here, and it may allow no more than this.
         backend.set_quota(before)
@@ -50,6 +51,6 @@ def defragment(
                 store.flushes.flush()
         store.flushes.flush()
         store.close()
-        for _ in backend.compact():
+        for _step in backend.compact():
             pass
         return before, backend.stats().size_bytes

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from revstore import errors
 from revstore.interfaces.backend import Backend
+from revstore.interfaces.layer import Layer
 from revstore.types import Entry, EntryType
 from revstore_commands.offline.replay import ScratchStore
 from revstore_member.state.apply.dispatch import LoggedRequest, decode_entry
@@ -24,7 +25,10 @@ ReadTail = Callable[[], Iterable[list[Entry]]]
 
 
 def check_tail(
-    read_tail: ReadTail, load: Callable[[Backend], Store], scratch: Path
+    read_tail: ReadTail,
+    load: Callable[[Backend], Store],
+    scratch: Path,
+    layers: Layer | None,
 ) -> None:
     """Apply the entries to a scratch copy of the store, if any is in doubt.
 
@@ -34,7 +38,7 @@ def check_tail(
     """
     if not any(map(_is_users_txn, _requests(read_tail))):
         return
-    with ScratchStore(scratch) as copy:
+    with ScratchStore(scratch, layers) as copy:
         machine = copy.load_with(load)
         if not machine.cluster.version.startswith(OLDER_VERSIONS):
             return

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from revstore.common.damage import ADVICE
 from revstore.errors import CorruptionError
+from revstore.interfaces.layer import Layer
 from revstore.plugin.manager import PluginManager
 from revstore_commands.offline.check import check
 from revstore_member.backup import schema
@@ -21,6 +22,7 @@ from revstore_member.backup.file import (
     Progress,
     is_bare,
     may_be_backup,
+    open_own_snapshot,
     open_snapshot,
 )
 from revstore_member.replica.startup.stopped_member import SourceOptions
@@ -28,13 +30,22 @@ from revstore_member.replica.startup.stopped_member import SourceOptions
 
 @contextmanager
 def intact_backup(
-    file: Path, *, may_lack_checksum: bool, progress: Progress
+    file: Path,
+    *,
+    may_lack_checksum: bool,
+    progress: Progress,
+    layers: Layer | None = None,
 ) -> Iterator[Database]:
     """Open a backup, and check all but its keys. Raises: StorageError.
 
     The caller checks those by loading them. ``may_lack_checksum`` allows a database file
-    that was copied from an etcd directory, and so has no SHA-256 at its end.
+    that was copied from an etcd directory, and so has no SHA-256 at its end. ``layers``
+    are for a temporary file that this process has written through them.
     """
+    if layers is not None:
+        with open_own_snapshot(file, layers) as own:
+            yield own
+        return
     is_unverified = is_bare(file)
     if not may_be_backup(file) or (is_unverified and not may_lack_checksum):
         # Opening it strictly fails, with an error that says what the file is instead.

@@ -17,17 +17,27 @@ from revstore.interfaces.inspection import BackendInspection, Gap, LogInspection
 from revstore.interfaces.wal import Wal, WalRecovery
 from revstore.plugin.manager import PluginManager
 from revstore.types import Entry
+from revstore_member.layers.inspection import LayeredEntries, LayeredRows
 from revstore_member.replica.damage.repair_files import check_in_place
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup.bootstrap import open_backend
 from revstore_member.replica.startup.datadir import ID_FILE, LOCK, MEMBER, check_ids
 from revstore_member.replica.startup.manifest import (
     MANIFEST,
+    SWITCHING,
     Manifest,
+    check_layers,
     has_data,
     is_intact,
     read_manifest,
 )
 from revstore_member.replica.startup.open_marker import check_not_copied
-from revstore_member.replica.startup.stopped_member import SourceOptions, find_log
+from revstore_member.replica.startup.stopped_member import (
+    SourceOptions,
+    find_log,
+    stored_layers,
+)
+from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from revstore_member.state.migrations.copies import ConvertingRefill
 from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, StoreState, decode_state
@@ -76,12 +86,22 @@ class MemberFiles:
         """Damage that was found while opening."""
         self._plugins, self._stack = plugins, stack
         _lock(path, stack)
+        if manifest.get(SWITCHING):
+            raise ConfigError(
+                f"a change of layers was interrupted while it moved the files of {path}; "
+                "start the member once, which moves the rest"
+            )
+        self._layers = layers = stored_layers(manifest, options, plugins)
+        if "format" in manifest:  # Else it is only a guess.
+            check_layers(path, manifest, layers)
         self._check_directory(path)
         self.log: LogInspection | None = None
         self.recovery: WalRecovery | None = None
         """None if the log is damaged."""
         try:
             self.log = stack.enter_context(self._open_log(options))
+            if layers is not None:
+                self.log = LayeredEntries(self.log, layers)
             self.recovery = self.log.recovery()
         except CorruptionError as exc:
             # The log may have been moved, and not every manifest records its place.
@@ -91,6 +111,8 @@ class MemberFiles:
         self.backend: BackendInspection = _NoBackend()
         try:
             self.backend = stack.enter_context(self._open_backend(options))
+            if layers is not None:
+                self.backend = LayeredRows(self.backend, layers)
         except CorruptionError as exc:
             self.problems.append(str(exc))
         self._install(path / MEMBER / "snapshot.in")
@@ -141,14 +163,14 @@ class MemberFiles:
 
     def _install(self, inbox: Path) -> None:
         """Read from the received snapshot instead, if a start would install it."""
-        if not inbox.exists():
+        if (file := FileInbox(inbox, layers=self._layers).open()) is None:
             return
-        backend = self._plugins.make_backend(
-            DEFAULT_BACKEND, self._copy(None), tables.KEYSPACES
-        )
+        self._stack.enter_context(file)
+        choice = PluginChoice(DEFAULT_BACKEND)
+        backend = open_backend(self._plugins, choice, self._copy(None), self._layers)
         self._stack.callback(backend.close)
         try:
-            installation = Installation(backend, inbox.open("rb"), ConvertingRefill)
+            installation = Installation(backend, file, ConvertingRefill)
             with closing(installation):
                 index, state = installation.header.index, self.state()
                 if (state is not None and state.applied_index >= index) or (

@@ -40,6 +40,7 @@ from revstore_commands.offline.intact import (
     check_directory,
     check_small_buckets,
 )
+from revstore_commands.offline.replay import scratch_directory
 from revstore_member.backup import schema
 from revstore_member.backup.bolt.reader import BoltFile
 from revstore_member.backup.etcd_members import find_v2_keys, load_v2_members
@@ -105,7 +106,7 @@ def migrate(
         raise ConfigError(wrong_kind(source, "a data directory"))
     marks = [layout.MIGRATED] if is_etcd else []
     with (
-        datadir.new_directory(settings, source, marks) as directory,
+        datadir.new_directory(settings, plugins, source, marks) as directory,
         ExitStack() as stack,
     ):
         if is_etcd:
@@ -113,7 +114,10 @@ def migrate(
                 TemporaryDirectory(dir=directory.path / "member")
             )
             stack.enter_context(advising_salvage(source / "member" / "snap" / "db"))
-            wal, load = open_etcd(source, wal_dir, plugins, Path(scratch), stack)
+            is_layered = directory.layers is not None
+            wal, load = open_etcd(
+                source, wal_dir, plugins, Path(scratch), stack, is_layered=is_layered
+            )
         else:
             wal, load = _open_revstore(source, options, plugins, stack)
         recovery = wal.recovery()
@@ -132,7 +136,9 @@ def migrate(
             )
         read_tail = partial(read_entries, wal, meta.index + 1, is_etcd)
         if is_etcd:
-            check_tail(read_tail, partial(load, no_progress), Path(scratch))
+            check_tail(
+                read_tail, partial(load, no_progress), Path(scratch), directory.layers
+            )
         builder.write_log(meta, recovery.hard_state, read_tail())
         warnings = _v2_warnings(source, wal) if is_etcd else ()
     warnings += datadir.describe_moves(source, wal_dir, settings)
@@ -179,14 +185,20 @@ def open_etcd(
     plugins: PluginFactory,
     scratch: Path,
     stack: ExitStack,
+    *,
+    is_layered: bool = False,
 ) -> tuple[Wal, Loader]:
     snap = source / "member" / "snap"
     database = stack.enter_context(BoltFile(snap / "db"))
     database.lock()
     # Work on a copy of the log, because opening it may repair it.
-    for file in sorted((wal_dir or source / "member" / "wal").glob("*.wal")):
-        shutil.copyfile(file, scratch / file.name)
-    wal = plugins.make_wal(ETCD_WAL, scratch, b"", False, {})
+    original, copy = wal_dir or source / "member" / "wal", scratch
+    if is_layered:  # The copy is plain, so it belongs on the original's disk.
+        copy = stack.enter_context(scratch_directory(original)) / "wal"
+        copy.mkdir()
+    for file in sorted(original.glob("*.wal")):
+        shutil.copyfile(file, copy / file.name)
+    wal = plugins.make_wal(ETCD_WAL, copy, b"", False, {})
     stack.callback(wal.close)
     marker = wal.recovery().snapshot.index
     if read_state(database).applied_index < marker:

@@ -1,7 +1,7 @@
 """Copies a backup or a stopped member to a directory that a server can show unchanged.
 
 The source is only read. The copy has its keys and history, but needs no login, has no
-alarms, and its leases never expire.
+alarms, and its leases never expire. It has the source's layers.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def make_copy(
         return _freeze(load_files(backend), requests)
 
     with ExitStack() as stack:
-        build_new_cluster(make_settings(target), plugins, load)
+        build_new_cluster(make_settings(target, layer=options.layers), plugins, load)
     return notes
 
 

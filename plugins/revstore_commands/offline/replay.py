@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
@@ -23,15 +23,19 @@ from revstore.common.steps import finish
 from revstore.common.url_secrets import split_url
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Backend
+from revstore.interfaces.layer import Layer
 from revstore.interfaces.listener import History, Replayer, StateHashes
 from revstore.plugin.listeners import find_restorer, listener_flags, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore_commands.offline.datadir import check_is_new
 from revstore_commands.offline.ownership import keeping_owner
-from revstore_member.backup.file import Progress, no_progress, open_snapshot
+from revstore_member.backup.file import Progress, no_progress, open_own_snapshot
 from revstore_member.backup.hashes import hash_state
 from revstore_member.backup.load import drop_nospace, load_store
-from revstore_member.backup.save import save_steps
+from revstore_member.backup.save import Backup
+from revstore_member.layers.files import FrameWriter
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup.bootstrap import open_backend
 from revstore_member.replica.startup.datadir import MEMBER
 from revstore_member.replica.startup.manifest import has_data
 from revstore_member.state.apply.alarms import Alarms
@@ -39,7 +43,6 @@ from revstore_member.state.apply.cluster import ClusterState
 from revstore_member.state.apply.dispatch import StateMachine
 from revstore_member.state.auth.store import AuthStore
 from revstore_member.state.lease.lessor import Lessor
-from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.store import Store
 
 LOG = logs.get(__name__)
@@ -54,6 +57,8 @@ class Replayed(NamedTuple):
     file: Path
     description: str = ""
     note: str = ""
+    layers: Layer | None = None
+    """Set if the file is a temporary one, which was written through these."""
 
 
 def make_machine(store: Store) -> StateMachine:
@@ -82,17 +87,22 @@ def apply_entry(machine: StateMachine, data: bytes) -> int:
 class ScratchStore(Replayer, Closing):
     """See ``Replayer``. Its memory use does not depend on the amount of data."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, layers: Layer | None = None) -> None:
+        """All files are written through ``layers``."""
         self._directory = directory / "store"
+        self._layers = layers
         self._open = ExitStack()
         self._machine: StateMachine
 
     def load(self, backup: Path, bump_revision: int = 0) -> None:
-        backend, scratch = self._new_backend(), self._directory
-        with open_snapshot(backup) as database:
-            self._use(
-                load_store(database, backend, scratch, no_progress, bump_revision)
-            )
+        self._load(backup, None, bump_revision)
+
+    def load_chunks(self, chunks: Iterable[bytes], file: Path) -> None:
+        try:
+            self._write(chunks, file)
+            self._load(file, self._layers, 0)
+        finally:
+            file.unlink(missing_ok=True)
 
     def repeat_restore(self, revision: int) -> None:
         drop_nospace(self._machine.alarms)
@@ -100,9 +110,26 @@ class ScratchStore(Replayer, Closing):
             file = self._directory.with_name("before-bump.db")
             try:
                 self.save(file)
-                self.load(file, bump)
+                self._load(file, self._layers, bump)
             finally:
                 file.unlink(missing_ok=True)
+
+    def _load(self, file: Path, file_layers: Layer | None, bump_revision: int) -> None:
+        backend, scratch = self._new_backend(), self._directory
+        with open_own_snapshot(file, file_layers) as database:
+            self._use(
+                load_store(database, backend, scratch, no_progress, bump_revision)
+            )
+
+    def _write(self, chunks: Iterable[bytes], file: Path) -> None:
+        if self._layers is not None:
+            chunks = map(FrameWriter(self._layers).encode, chunks)
+        try:
+            with file.open("wb") as output:
+                output.writelines(chunks)
+        except OSError as exc:
+            hint = "set TMPDIR to a directory with more space"
+            raise StorageError(f"cannot write {file}: {exc}; {hint}") from exc
 
     def load_with(self, load: Callable[[Backend], Store]) -> StateMachine:
         """Let ``load`` fill an empty backend; return the machine for its store."""
@@ -115,9 +142,8 @@ class ScratchStore(Replayer, Closing):
     def _new_backend(self) -> Backend:
         self.close()
         self._open.callback(shutil.rmtree, self._directory, ignore_errors=True)
-        backend = PluginManager().make_backend(
-            SCRATCH_BACKEND, self._directory, tables.KEYSPACES
-        )
+        choice = PluginChoice(SCRATCH_BACKEND)
+        backend = open_backend(PluginManager(), choice, self._directory, self._layers)
         self._open.callback(backend.close)
         return backend
 
@@ -139,8 +165,7 @@ class ScratchStore(Replayer, Closing):
         store = self._machine.store
         store.flushes.flush(sync=False)
         with store.backend.snapshot() as snapshot:
-            for _ in save_steps(snapshot, file):
-                pass
+            self._write(Backup(snapshot).steps(), file)
 
     def close(self) -> None:
         """Delete the store."""
@@ -149,18 +174,21 @@ class ScratchStore(Replayer, Closing):
 
 @contextmanager
 def replayed(
-    history: History, target: Path, progress: Progress = no_progress
+    history: History,
+    target: Path,
+    progress: Progress = no_progress,
+    layers: Layer | None = None,
 ) -> Iterator[Replayed]:
-    """Yield a backup file for restoring to the directory ``target``.
+    """Yield a backup file for restoring to the directory ``target``, with its ``layers``.
 
     Raises:
         RevstoreError: the history cannot be replayed.
     """
     with scratch_directory(target) as scratch:
-        with ScratchStore(scratch) as store:
+        with ScratchStore(scratch, layers) as store:
             description = history.replay(store, scratch, progress)
             store.save(scratch / "replayed.db")
-        yield Replayed(scratch / "replayed.db", description, history.note)
+        yield Replayed(scratch / "replayed.db", description, history.note, layers)
     if has_data(target):
         with keeping_owner(target):
             history.on_restored(target / MEMBER)
@@ -168,7 +196,7 @@ def replayed(
 
 @contextmanager
 def as_backup_file(
-    source: AnyPath, target: Path, arguments: Mapping[str, Any]
+    source: AnyPath, target: Path, arguments: Mapping[str, Any], layers: Layer | None
 ) -> Iterator[Replayed]:
     """Yield ``source`` if it is a path, or else a backup of the URL's history."""
     values = {name.replace("_", "-"): value for name, value in arguments.items()}
@@ -183,7 +211,7 @@ def as_backup_file(
         return
     check_is_new(target)
     history = find_restorer(str(source)).open(str(source), values)
-    with replayed(history, target) as result:
+    with replayed(history, target, layers=layers) as result:
         for warning in history.warnings:
             LOG.warn(warning)
         yield result

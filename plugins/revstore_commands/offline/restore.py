@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Backend
+from revstore.interfaces.layer import Layer
 from revstore.plugin.manager import PluginManager
 from revstore.types import ConfState, Entry, HardState
 from revstore_commands.offline.datadir import (
@@ -21,13 +22,18 @@ from revstore_commands.offline.datadir import (
 )
 from revstore_commands.offline.intact import intact_backup
 from revstore_commands.offline.replay import as_backup_file
+from revstore_library.embedded.options import PluginNames
 from revstore_library.embedded.settings import make_settings
 from revstore_member.backup.file import Progress, no_progress
 from revstore_member.backup.fingerprint import FingerprintLoader
 from revstore_member.backup.load import add_member
 from revstore_member.replica.cluster import ids
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import BOOTSTRAP_TERM, PluginFactory
+from revstore_member.replica.startup.bootstrap import (
+    BOOTSTRAP_TERM,
+    PluginFactory,
+    make_layers,
+)
 from revstore_member.replica.startup.start import initial_members
 from revstore_member.state.apply.cluster import ClusterState, member_context
 from revstore_member.state.apply.recoveries import record_restore
@@ -63,17 +69,19 @@ def restore_snapshot(
     skip_hash_check: bool = False,
     revisions: Revisions = JUMP,
     note: str = "",
+    file_layers: Layer | None = None,
     progress: Progress = no_progress,
 ) -> BuildResult:
     """Create ``settings.data_dir``, raising the same errors as ``restore``.
 
     Every member in ``settings.initial_cluster`` must be restored to the same state.
-    ``note`` is the ``History.note`` of the file's source.
+    ``note`` is the ``History.note`` of the file's source, and ``file_layers`` are
+    ``Replayed.layers``.
     """
     initial_members(settings)  # Reject bad flags before reading a large file.
     check_is_new(settings.data_dir)
     with intact_backup(
-        file, may_lack_checksum=skip_hash_check, progress=progress
+        file, may_lack_checksum=skip_hash_check, progress=progress, layers=file_layers
     ) as backup:
         loader = FingerprintLoader(backup, settings.data_dir, progress, revisions.bump)
 
@@ -119,7 +127,7 @@ def build_new_cluster(
         store.set_applied(len(members), BOOTSTRAP_TERM)
         return store
 
-    with new_directory(settings) as directory:
+    with new_directory(settings, plugins) as directory:
         before_load = Identity(member_id, 0, log_id)
         builder = MemberBuilder(settings, plugins, directory, before_load)
         revision, meta = builder.write_backend(load)
@@ -141,6 +149,7 @@ def restore(
     path: AnyPath,
     *,
     backend: str | None = None,
+    layer: PluginNames | None = None,
     skip_hash_check: bool = False,
     exact_revisions: bool = False,
     plugins: PluginManager | None = None,
@@ -151,7 +160,8 @@ def restore(
     When the store is first opened, its revision jumps above all that the original may
     have given out. With ``exact_revisions``, it goes on from the restored revision.
 
-    ``backend`` defaults to "lmdb". With ``skip_hash_check``, the file may also be a
+    ``backend`` defaults to "lmdb", and ``layer`` is as for ``revstore.open``. With
+    ``skip_hash_check``, the file may also be a
     stopped etcd's database. If ``file`` is a URL, ``flags`` are the flags that plugins
     add to ``revstore restore``, with underscores.
 
@@ -161,13 +171,16 @@ def restore(
         PluginError: the backend or its driver is missing.
         StorageError: the file cannot be read, or the directory cannot be written.
     """
-    settings = make_settings(path, backend=backend)
-    with as_backup_file(file, settings.data_dir, flags) as backup:
+    settings = make_settings(path, backend=backend, layer=layer)
+    plugins = plugins or PluginManager()
+    layers = make_layers(plugins, settings.layers)
+    with as_backup_file(file, settings.data_dir, flags, layers) as backup:
         restore_snapshot(
             backup.file,
             settings,
-            plugins or PluginManager(),
+            plugins,
             skip_hash_check=skip_hash_check,
             revisions=Revisions(exact_revisions),
             note=backup.note,
+            file_layers=backup.layers,
         )

@@ -9,6 +9,7 @@ from time import time
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
+from revstore.interfaces.layer import Layer
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
 from revstore.types import HardState
@@ -22,13 +23,14 @@ from revstore_commands.offline.intact import intact_backup
 from revstore_commands.offline.restore import JUMP, Revisions
 from revstore_member.backup.file import Progress, no_progress
 from revstore_member.backup.load import drop_nospace, load_store
+from revstore_member.layers.external import LayeredLog
 from revstore_member.replica.external.cache import (
     CACHE_MEMBER_ID,
     log_snapshot,
     member_id,
 )
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.bootstrap import BOOTSTRAP_TERM
+from revstore_member.replica.startup.bootstrap import BOOTSTRAP_TERM, make_layers
 from revstore_member.state.apply.alarms import Alarms
 from revstore_member.state.apply.recoveries import jump, jump_target, record_restore
 from revstore_member.state.mvcc.store import Store
@@ -42,6 +44,7 @@ def restore_to_external_log(
     skip_hash_check: bool = False,
     revisions: Revisions = JUMP,
     note: str = "",
+    file_layers: Layer | None = None,
     progress: Progress = no_progress,
 ) -> BuildResult:
     """Create the store, and ``settings.data_dir`` as a cache of it.
@@ -70,13 +73,17 @@ def restore_to_external_log(
                 raise ConfigError(exists)
         return store
 
-    with closing(open_external_log(plugins, name, options)) as log:
+    layers = make_layers(plugins, settings.layers)
+    with closing(LayeredLog(open_external_log(plugins, name, options), layers)) as log:
         if log.head() is not None:
             raise ConfigError(exists)
         opening = intact_backup(
-            file, may_lack_checksum=skip_hash_check, progress=progress
+            file,
+            may_lack_checksum=skip_hash_check,
+            progress=progress,
+            layers=file_layers,
         )
-        with opening as database, new_directory(settings) as directory:
+        with opening as database, new_directory(settings, plugins) as directory:
             identity = Identity(CACHE_MEMBER_ID, cluster_id, 0)
             builder = MemberBuilder(settings, plugins, directory, identity)
             revision, meta = builder.write_backend(load)

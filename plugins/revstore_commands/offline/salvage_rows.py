@@ -16,11 +16,13 @@ from tempfile import TemporaryDirectory
 from google.protobuf.message import DecodeError
 
 from revstore.interfaces.backend import Backend, Pair
+from revstore.interfaces.layer import Layer
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.proto.lease_pb2 import Lease
 from revstore_commands.offline.member_files import InspectionView, MemberFiles
 from revstore_member.backup import file as backup_file
 from revstore_member.backup.load import load_history
+from revstore_member.layers.backend import layer_of
 from revstore_member.state.auth.state import AuthState
 from revstore_member.state.migrations.copies import load_rows
 from revstore_member.state.migrations.old_rows import check_view
@@ -55,6 +57,7 @@ def load_current_rows(
     system: dict[str, dict[bytes, bytes]] = {tables.LEASE: {}, tables.AUTH: {}}
     leases: set[int] = set()
     revision = state.revision
+    layers = layer_of(backend)
     # The rows are in key order, but a store is loaded in revision order. They may not
     # fit in memory, so SQLite sorts them.
     with (
@@ -67,16 +70,17 @@ def load_current_rows(
                 system[keyspace].update(rows)
             for key, row in rows if keyspace == tables.CURRENT else ():
                 if (kv := _decode_current(key, row)) is not None:
-                    values = key, kv.mod_revision, row
+                    stored = row if layers is None else layers.encode(row, key)
+                    values = key, kv.mod_revision, stored
                     sorter.execute("REPLACE INTO rows VALUES (?, ?, ?)", values)
                     leases.add(kv.lease)
                     revision = max(revision, kv.mod_revision)
         history = sorter.execute(
-            "SELECT revision, row FROM rows ORDER BY revision, key"
+            "SELECT revision, key, row FROM rows ORDER BY revision, key"
         )
         compacted = StoreState(compact_revision=revision, finished=revision)
         store = load_history(
-            _log_rows(history),
+            _log_rows(history, layers),
             compacted,
             backend,
             Path(scratch),
@@ -112,12 +116,13 @@ def _decode_current(key: bytes, row: bytes) -> KeyValue | None:
     return None
 
 
-def _log_rows(history: sqlite3.Cursor) -> Iterator[RowBatch]:
+def _log_rows(history: sqlite3.Cursor, layers: Layer | None) -> Iterator[RowBatch]:
     """Turn rows in revision order into a history that has one put for each key."""
     previous = sub = 0
     while batch := history.fetchmany(64):
         rows = []
-        for revision, row in batch:
+        for revision, key, stored in batch:
+            row = stored if layers is None else layers.decode(stored, key)
             sub = sub + 1 if revision == previous else 0
             previous = revision
             rows.append((tables.log_key(revision, sub, False), row))

@@ -5,7 +5,7 @@ The environment is not read: its ``ETCD_`` variables are meant for some server.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +38,7 @@ class Configuration:
         self._written = self._load({})
         config = self._written.config
         self.converts_backend = config.convert_backend
+        self.layers = config.layer
         if len(config.initial_cluster) > 1 or config.initial_cluster_state != "new":
             raise ConfigError(
                 f"{self._file} describes a cluster, but an embedded store is a single "
@@ -72,6 +73,11 @@ class Configuration:
     def backend_options(self, name: str) -> dict[str, Any]:
         """Return the options that a backend would get if it were selected."""
         return self._load({"backend": name}).plugin_options["backend"]
+
+    def layer_options(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:
+        """Return the options that each layer would get if it were selected."""
+        options = self._load({"layer": ",".join(names)}).optional_options
+        return {name: each for (kind, name), each in options.items() if kind == "layer"}
 
     def settings(self, plugins: Mapping[Kind, str]) -> dict[str, Any]:
         """Return the ``MemberSettings`` fields that are set, for the given plugins."""

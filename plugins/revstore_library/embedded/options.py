@@ -19,6 +19,7 @@ class _MemberOptions(TypedDict, total=False):
     name: str
     convert_backend: bool
     old_backend_options: Mapping[str, Any]
+    old_layer_options: Mapping[str, Mapping[str, Any]]
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     initial_cluster: Mapping[str, tuple[str, ...]]

@@ -30,6 +30,7 @@ from revstore_member.state.mvcc.reads.query import RangeQuery, RangeResult
 from revstore_member.state.mvcc.store import Store
 
 if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
     from revstore_library.embedded.store_thread import EmbeddedShell
 
 LOG = logs.get(__name__)
@@ -69,7 +70,7 @@ class _OpenRange:
         self._store = replica.store
         self.revision = query.revision if query.revision > 0 else self._store.revision
         self._chunks = _read_chunks(self._store, query)
-        self._spool = _Spool(replica.settings.data_dir)
+        self._spool = _Spool(replica.settings.data_dir, replica.layers)
         self._is_closed = False
         self._task = replica.make_chore(self._spool_if_compacted)
 
@@ -120,8 +121,9 @@ def _read_chunks(store: Store, query: RangeQuery) -> Generator[RowChunk]:
 class _Spool:
     """A queue of chunks in an unnamed file, which a crash cannot leave behind."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, layers: Layer | None) -> None:
         self._directory = directory
+        self._layers = layers
         self._file: IO[bytes] | None = None
         self._extents: deque[tuple[int, int, int]] = deque()
         """Each chunk's offset, size and CRC."""
@@ -141,6 +143,8 @@ class _Spool:
             finalize(self, self._file.close)
         data = msgspec.msgpack.encode(chunk)
         offset = self._file.seek(0, SEEK_END)
+        if self._layers is not None:
+            data = self._layers.encode(data, b"range %d" % offset)
         self._file.write(data)
         self._file.flush()
         self._extents.append((offset, len(data), crc32(data)))
@@ -158,6 +162,8 @@ class _Spool:
             ) from exc
         if crc32(data) != crc:
             raise StorageError("a range's temporary file is damaged")
+        if self._layers is not None:
+            data = self._layers.decode(data, b"range %d" % offset)
         return msgspec.msgpack.decode(data, type=RowChunk)
 
     def close(self) -> None:

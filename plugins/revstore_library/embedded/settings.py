@@ -14,13 +14,18 @@ from revstore.common.closing import caller_location
 from revstore.common.durations import parse_seconds
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import UsageError
-from revstore.plugin.kinds import Kind
+from revstore.plugin.kinds import NO_LAYER, Kind
 from revstore.plugin.manager import PluginManager
 from revstore_library.embedded.defaults import DURABLE, TEMPORARY
 from revstore_library.embedded.store_thread import EmbeddedShell
 from revstore_library.store.arguments import deadline_after
 from revstore_member.replica.settings import MemberSettings, PluginChoice
-from revstore_member.replica.startup.datadir import has_data, read_manifest
+from revstore_member.replica.startup.manifest import (
+    Manifest,
+    has_data,
+    layer_names,
+    read_manifest,
+)
 
 if TYPE_CHECKING:
     from revstore_library.embedded.configured import Configuration
@@ -154,7 +159,8 @@ def make_settings(
     directory = absolute_path(path)
     defaults = TEMPORARY if path == MEMORY else DURABLE
     chosen: dict[Kind, Any] = {"backend": backend, "wal": wal, "consensus": consensus}
-    stored = _stored_plugins(directory)
+    manifest = read_manifest(directory) if has_data(directory) else {}
+    stored: dict[Kind, Any] = {kind: manifest.get(kind) for kind in ("backend", "wal")}
     from_profile = source.plugins(from_profile=True) if source else {}
     converts = settings.get("convert_backend", source and source.converts_backend)
     choices: list[Mapping[Kind, Any]] = [
@@ -174,7 +180,12 @@ def make_settings(
             f"{names['backend']!r}; convert_backend=True would convert it"
         )
     fields: dict[str, Any] = {"quota_bytes": 0}
-    fields |= source.settings(names) if source else {}
+    layers, old_layers = _choose_layers(layer, source, manifest)
+    if source:
+        # The file may have options for all of these layers.
+        in_use = [*(each.name for each in layers), *old_layers]
+        fields |= source.settings({**names, "layer": ",".join(in_use)})
+    fields |= {"layers": layers, "old_layer_options": old_layers}
     if source and converts and stored["backend"]:
         fields["old_backend_options"] = source.backend_options(stored["backend"])
     if path == MEMORY:
@@ -189,8 +200,6 @@ def make_settings(
         fields[kind] = PluginChoice(name, options)
     if policy is not None:
         fields["policies"] = _choices("policy", policy, fields.get("policies", ()))
-    if layer is not None:
-        fields["layers"] = _choices("layer", layer, fields.get("layers", ()))
     fields.pop("authenticator", None)  # A program does not log in to its own store.
     # Calls run as "root"; see ``services``.
     fields |= {**settings, "data_dir": directory, "certificate_users": True}
@@ -203,6 +212,27 @@ def make_settings(
     elif "auto_compaction_mode" in settings and RETENTION not in fields:
         LOG.warn(f"auto_compaction_mode has no effect without {RETENTION}")
     return MemberSettings(**fields)
+
+
+def _choose_layers(
+    given: PluginNames | None, source: Configuration | None, manifest: Manifest
+) -> tuple[tuple[PluginChoice, ...], dict[str, dict[str, Any]]]:
+    """Return the layers of the argument, the file or else the directory.
+
+    Also returns the file's options for the directory's other layers.
+    """
+    stored = layer_names(manifest)
+    layers = _choices("layer", given or (source and source.layers) or stored, ())
+    if [layer.name for layer in layers] == [NO_LAYER]:
+        layers = ()
+    if source is None or not (layers or stored):
+        return layers, {}
+    in_file = source.layer_options({*stored, *(layer.name for layer in layers)})
+    merged = [
+        PluginChoice(layer.name, {**in_file.pop(layer.name), **layer.options})
+        for layer in layers
+    ]
+    return tuple(merged), in_file
 
 
 def _choices(
@@ -262,11 +292,6 @@ def _configuration(profile: str | None, file: AnyPath | None) -> Configuration |
     from revstore_library.embedded.configured import Configuration
 
     return Configuration(profile, file)
-
-
-def _stored_plugins(directory: Path) -> dict[Kind, Any]:
-    manifest = read_manifest(directory) if has_data(directory) else {}
-    return {"backend": manifest.get("backend"), "wal": manifest.get("wal")}
 
 
 def _check(settings: Mapping[str, Any]) -> None:

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from os import SEEK_END
 from pathlib import Path
 
 from revstore.common.file_kinds import BACKUP_KIND, UNKNOWN_KIND, file_kind, wrong_kind
 from revstore.errors import CorruptionError, StorageError
+from revstore.interfaces.layer import Layer
 from revstore_member.backup.bolt.reader import BoltFile
 from revstore_member.backup.dump import DumpFile, is_dump
+from revstore_member.layers.files import open_file
 
 DIGEST_BYTES = 32
 BLOCK_BYTES = 512
@@ -66,6 +69,19 @@ def open_snapshot(
     return database
 
 
+def open_own_snapshot(path: Path, layers: Layer | None) -> Database:
+    """Like ``open_snapshot``, for a temporary file that was written through ``layers``."""
+    if layers is None:
+        return open_snapshot(path)
+    try:
+        with open_file(path, layers) as file:
+            size = file.seek(0, SEEK_END) - DIGEST_BYTES
+    except OSError as exc:
+        raise StorageError(f"the snapshot {path} cannot be read: {exc}") from exc
+    _check_digest(path, size, no_progress, layers)
+    return BoltFile(path, size, layers)
+
+
 def is_bare(path: Path) -> bool:
     """Return True for a database file without the checksum that ends a backup."""
     return path.is_file() and path.stat().st_size % BLOCK_BYTES == 0
@@ -76,12 +92,14 @@ def may_be_backup(path: Path) -> bool:
     return file_kind(path) in (BACKUP_KIND, UNKNOWN_KIND)
 
 
-def _check_digest(path: Path, size: int, progress: Progress) -> None:
+def _check_digest(
+    path: Path, size: int, progress: Progress, layers: Layer | None = None
+) -> None:
     digest = hashlib.sha256()
     try:
-        with path.open("rb") as file:
+        with path.open("rb") if layers is None else open_file(path, layers) as file:
             remaining = size
-            while remaining and (chunk := file.read(min(remaining, READ_BYTES))):
+            while remaining > 0 and (chunk := file.read(min(remaining, READ_BYTES))):
                 digest.update(chunk)
                 remaining -= len(chunk)
                 progress(len(chunk))

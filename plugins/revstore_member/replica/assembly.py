@@ -86,6 +86,7 @@ from revstore_member.state.requests import (
 from revstore_member.state.watch.hub import WatchHub
 
 if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
     from revstore.interfaces.policy import Policy
     from revstore_member.replica.policies.policies import Policies
     from revstore_member.replica.space.when_full import WhenFull
@@ -109,6 +110,7 @@ class Parts(msgspec.Struct, frozen=True):
     mode: Mode
     volumes: Volumes | None
     notes: Files | None
+    layers: Layer | None
 
 
 class Assembly(ABC):
@@ -130,6 +132,8 @@ class Assembly(ABC):
         self.has_external_log = parts.consensus.capabilities.external_log
         self.store = parts.store
         self.wal = parts.wal
+        self.layers = parts.layers
+        """Every file with values must pass through these, as the log and backend do."""
         self.consensus = parts.consensus
         self.backend = parts.store.backend
         self.hub = parts.hub

@@ -44,9 +44,11 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "default"
     backend: PluginChoice = PluginChoice("lmdb")
     convert_backend: bool = False
-    """Convert a directory that has another backend, instead of refusing it."""
+    """Convert a directory that has another backend or other layers, instead of refusing it."""
     old_backend_options: Mapping[str, Any] = {}
     """The options for reading that other backend."""
+    old_layer_options: Mapping[str, Mapping[str, Any]] = {}
+    """By name, the options of the layers that the conversion removes."""
     wal: PluginChoice = PluginChoice("segment")
     consensus: PluginChoice = PluginChoice("solo")
     policies: tuple[PluginChoice, ...] = ()

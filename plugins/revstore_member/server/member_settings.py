@@ -37,6 +37,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         backend=plugin_choice(loaded, "backend", plugins),
         convert_backend=config.convert_backend,
         old_backend_options=loaded.old_backend_options,
+        old_layer_options=loaded.old_layer_options,
         wal=plugin_choice(loaded, "wal", plugins),
         consensus=plugin_choice(loaded, "consensus", plugins),
         policies=optional_choices(loaded, "policy", plugins),

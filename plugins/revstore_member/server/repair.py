@@ -87,6 +87,7 @@ class Repairs:
                 # If the damage was known from the start, ``_open_intact`` has not run,
                 # so --convert-backend has not been applied yet.
                 await self._convert_backend()
+                self._host.load_layers()
                 ids = await self._replace_files(damage)
                 # If the repair has set the log aside (a *rebuild*), it returns the
                 # member's IDs, with which ``open`` creates a new log.

@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from random import SystemRandom
+from typing import TYPE_CHECKING
 
 from revstore.common.clock import MonotonicClock
 from revstore.errors import ApiError, CorruptionError, TransportError
@@ -19,7 +20,7 @@ from revstore.interfaces.peers import IncomingStream, Lane, PeerHandler, PeerOpt
 from revstore.interfaces.wal import Wal
 from revstore_member.replica.damage.backend_copy import BackendCopy
 from revstore_member.replica.damage.rebuild_service import COPY
-from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.damage.repair_files import RepairFiles, find_manifest
 from revstore_member.replica.peers.calls import PeerCalls
 from revstore_member.replica.peers.peer_status import (
     STATUS_REQUEST,
@@ -28,10 +29,19 @@ from revstore_member.replica.peers.peer_status import (
 )
 from revstore_member.replica.peers.peering import CALL
 from revstore_member.replica.peers.snapshot_streams import receive_snapshot
+from revstore_member.replica.startup.bootstrap import (
+    make_layers,
+    open_backend,
+    open_wal,
+)
 from revstore_member.replica.startup.datadir import DataDir, has_data
+from revstore_member.replica.startup.manifest import check_layers
+from revstore_member.replica.storage.snapshot_inbox import Inbox
 from revstore_member.server.hookspecs import Setup
 from revstore_member.state.apply.entries import decode_metadata
-from revstore_member.state.mvcc.tables import KEYSPACES
+
+if TYPE_CHECKING:
+    from revstore_member.layers.stack import Layers
 
 ASK_TIMEOUT_S = 3.0
 OFFER_TIMEOUT_S = 10.0
@@ -52,7 +62,22 @@ class ServerHost:
         self._peers = setup.peers
         self._files = files
         self.clock = MonotonicClock()
-        self.inbox = files.make_inbox()
+        self._layers: Layers | None = None
+
+    def load_layers(self) -> None:
+        """Call this before each repair. Raises: ConfigError, PluginError.
+
+        With the wrong key, a repair would replace the data and lock its owner out.
+        """
+        path = self._settings.data_dir
+        self._layers = make_layers(self._plugins, self._settings.layers)
+        with suppress(CorruptionError):  # Without a manifest, there is no way to know.
+            if manifest := find_manifest(path):
+                check_layers(path, manifest, self._layers)
+
+    @property
+    def inbox(self) -> Inbox:
+        return self._files.make_inbox(self._layers)
 
     def unix_time(self) -> float:
         return time.time()
@@ -67,18 +92,11 @@ class ServerHost:
         log = settings.wal
         if not has_data(settings.data_dir):
             raise CorruptionError("its manifest is missing")
-        directory = DataDir(
-            settings.data_dir, settings.wal_dir, settings.backend.name, log.name
-        )
+        names = settings.backend.name, log.name
+        directory = DataDir(settings.data_dir, settings.wal_dir, *names, self._layers)
         with closing(directory):
-            options = dict(log.options)
-            wal = self._plugins.make_wal(
-                log.name,
-                directory.wal_path,
-                metadata=b"",
-                threaded=False,
-                options=options,
-            )
+            directory.record_layers()
+            wal = open_wal(self._plugins, log, directory.wal_path, self._layers)
             with closing(wal):
                 if wal.recovery().metadata:
                     yield wal
@@ -92,8 +110,7 @@ class ServerHost:
     def open_backend(self) -> Backend:
         choice = self._settings.backend
         path = self._files.backend_path
-        options = dict(choice.options)
-        return self._plugins.make_backend(choice.name, path, KEYSPACES, options)
+        return open_backend(self._plugins, choice, path, self._layers)
 
     async def ask(self, urls: Collection[str]) -> list[PeerStatus]:
         """Return the status of each peer that responds in time."""

@@ -13,9 +13,9 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
-from revstore_member.replica.startup.manifest import manifest_backend
+from revstore_member.replica.startup.manifest import manifest_backend, read_manifest
 from revstore_member.replica.startup.open_marker import remove_marker
-from tests.support.stores import released_data
+from tests.support.stores import layers, released_data
 from tests.support.stores.converting import (
     FILLED,
     backends_of,
@@ -73,6 +73,39 @@ def test_one_whole_store_remains(tmpfs_path, long_run, old, new):
             assert contents(store) == expected, f"seed {SEED}, disk {number}"
         assert backends_of(cut / "data") == {backend}
     assert survivors == {old, new}
+
+
+@pytest.mark.sample("lmdb--1")
+@pytest.mark.parametrize(
+    ("backend", "old", "new"),
+    [("lmdb", "", "1"), ("rocksdb", "1", "21"), ("memory", "", "1"), ("lmdb", "1", "")],
+)
+def test_layers_change_whole(tmpfs_path, long_run, backend, old, new):
+    """The next start goes on or goes back, and leaves no file in another form."""
+    with open_store(tmpfs_path / "model") as model:
+        layers.fill_secrets(model)
+        expected = contents(model)
+    root, trace, cut = (tmpfs_path / name for name in ("root", "trace", "cut"))
+    root.mkdir()
+    arguments = [f"{root}/data", backend, old, new, f"{tmpfs_path}"]
+    record(["tests.support.stores.layers", *arguments], trace)
+    random = Random(SEED)
+    stages = set()
+    for number, disk in enumerate(crashed_disks(root, trace, random)):
+        shutil.rmtree(cut, ignore_errors=True)
+        disk.dump(root, cut)
+        manifest = read_manifest(cut / "data")
+        stage = manifest.get("switching"), f"{manifest.get('layers')}"
+        if stage in stages and not long_run and random.random() > SHORT_SHARE / 2:
+            continue
+        stages.add(stage)
+        remove_marker(cut / "data")
+        keys = random.choice((old and "12", new))
+        with layers.open_with(cut / "data", tmpfs_path, keys) as store:
+            assert contents(store) == expected, f"seed {SEED}, disk {number}"
+        assert bool(layers.readable_files(cut)) == (not keys), f"disk {number}"
+        assert not [path for path in cut.rglob(".*") if path.is_dir()]
+    assert len(stages) == 3
 
 
 @pytest.mark.sample("lmdb-8fb6e99")

@@ -99,6 +99,11 @@ def _serve_command(settings: MemberSettings) -> str:
         words += ["--name", settings.name]
     if settings.peer_urls != defaults.peer_urls:
         words += ["--initial-advertise-peer-urls", ",".join(settings.peer_urls)]
+    if settings.layers:
+        words += ["--layer", ",".join(layer.name for layer in settings.layers)]
+    for layer in settings.layers:
+        shown = PluginManager().redact_options("layer", layer.name, layer.options)
+        words += [f"--set={layer.name}.{name}={value}" for name, value in shown.items()]
     if settings.wal_dir is not None:
         words += ["--wal-dir", str(settings.wal_dir)]
     return shlex.join(words)

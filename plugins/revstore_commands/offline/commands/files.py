@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
@@ -15,19 +16,24 @@ from revstore.common.url_secrets import split_url
 from revstore.errors import ConfigError
 from revstore.plugin.listeners import find_restorer
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.options import OPTION_PREFIX
 from revstore_commands.offline import versions
 from revstore_commands.offline.commands.source import (
     Flags,
+    source_config,
     source_options,
     source_settings,
 )
 from revstore_commands.offline.defragment import defragment
+from revstore_commands.offline.member_files import inspect_manifest
 from revstore_commands.offline.readable_copy import make_copy
 from revstore_commands.offline.replay import replayed, scratch_directory
 from revstore_commands.offline.versions import StoredVersions
 from revstore_member.backup.file import Progress, is_bare, open_snapshot
 from revstore_member.backup.summary import summarize
+from revstore_member.replica.startup.manifest import has_data, layer_names
 from revstore_member.replica.startup.stopped_member import NO_OPTIONS, SourceOptions
+from revstore_member.server.member_settings import member_settings
 
 
 def open_versions(path: Path, flags: Flags) -> AbstractContextManager[StoredVersions]:
@@ -54,7 +60,7 @@ def temporary_copy(
             else:
                 history = find_restorer(source).open(source, flags)
                 history.on_status = lambda text: output.warn(*filter(None, [text]))
-                path, text, _ = stack.enter_context(
+                path, text, *_ = stack.enter_context(
                     replayed(history, scratch / "url", progress)
                 )
                 notes, options = [*history.warnings], NO_OPTIONS
@@ -64,7 +70,25 @@ def temporary_copy(
 
 
 def _options(path: Path, flags: Flags) -> SourceOptions:
-    return source_options(source_settings(path, flags)) if flags else NO_OPTIONS
+    is_plain = not flags and not _has_layers(path)
+    return NO_OPTIONS if is_plain else source_options(source_settings(path, flags))
+
+
+def _has_layers(path: Path) -> bool:
+    return has_data(path) and bool(layer_names(inspect_manifest(path)))
+
+
+def copy_variables(source: str, flags: Flags) -> dict[str, str]:
+    """Return the environment with which a server can open a ``temporary_copy``."""
+    if split_url(source) is not None or not _has_layers(path := absolute_path(source)):
+        return {}
+    return {
+        f"{OPTION_PREFIX}{layer.name}_{name}".upper().replace("-", "_"): (
+            value if isinstance(value, str) else json.dumps(value)
+        )
+        for layer in member_settings(source_config(path, flags)).layers
+        for name, value in layer.options.items()
+    }
 
 
 def defragment_directory(path: Path, flags: Flags) -> tuple[int, int]:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import click
+import msgspec
 
 from revstore.cli import output
 from revstore.common.paths import absolute_path
@@ -110,6 +111,7 @@ def restore(arguments: tuple[str, ...]) -> None:
             skip_hash_check="skip-hash-check" in options,
             revisions=revisions,
             note=backup.note,
+            file_layers=backup.layers,
             progress=progress,
         )
     _report(settings, result, jumps=revisions.jumps and not is_external)
@@ -158,7 +160,7 @@ def _plan_copy(
     else:
         old = member_settings(source_config(path, *old_side))
         # Its ``wal_dir`` is the copy's.
-        source = SourceOptions(old.backend.options, old.wal.options)
+        source = msgspec.structs.replace(source_options(old), wal_dir=None)
     loaded = _load_new_config(*new_side)
     origin, old_backend = loaded.origins["backend"], read_manifest(path)["backend"]
     if origin.startswith("profile ") and loaded.config.backend != old_backend:

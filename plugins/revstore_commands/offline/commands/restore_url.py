@@ -25,6 +25,7 @@ from revstore_commands.offline.replay import Replayed, replayed
 from revstore_commands.offline.restore import JUMP, Revisions, restore_snapshot
 from revstore_member.replica.damage.repair_files import is_set_aside
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.bootstrap import make_layers
 from revstore_member.replica.startup.manifest import has_data
 from revstore_member.replica.startup.start import initial_members
 from revstore_member.server import initial_restore
@@ -73,7 +74,10 @@ def backup_file(
             bar.render_progress()
 
         history.on_status = show
-        result = context.with_resource(replayed(history, settings.data_dir, bar.update))
+        layers = make_layers(PluginManager(), settings.layers)
+        result = context.with_resource(
+            replayed(history, settings.data_dir, bar.update, layers)
+        )
         bar.update(max(size - bar.pos, 0))
     output.warn(*history.warnings)
     click.echo(result.description)
@@ -180,9 +184,15 @@ def _replay(
     plugins: PluginManager,
     revisions: Revisions,
 ) -> None:
-    with replayed(history, settings.data_dir) as result:
+    layers = make_layers(plugins, settings.layers)
+    with replayed(history, settings.data_dir, layers=layers) as result:
         built = restore_snapshot(
-            result.file, settings, plugins, revisions=revisions, note=result.note
+            result.file,
+            settings,
+            plugins,
+            revisions=revisions,
+            note=result.note,
+            file_layers=result.layers,
         )
     for warning in history.warnings:
         LOG.warn(warning)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from revstore.cli import output
+from revstore.plugin.kinds import NO_LAYER
 from revstore.plugin.options import (
     OPTION_PREFIX,
     parse_option_flag,
@@ -15,6 +16,7 @@ from revstore.plugin.options import (
 )
 from revstore_commands.offline.member_files import inspect_manifest
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.manifest import layer_names
 from revstore_member.replica.startup.stopped_member import SourceOptions
 from revstore_member.server.config.builder import DEFAULT_ORIGIN
 from revstore_member.server.config.load import LoadedConfig, load_config
@@ -52,6 +54,9 @@ def source_config(
     if path.is_dir():
         manifest = inspect_manifest(path)
         flags = {**flags, "backend": manifest["backend"], "wal": manifest["wal"]}
+        # A guessed manifest has no format, and then only the flags know the layers.
+        if "format" in manifest:
+            flags = {**flags, "layer": ",".join(layer_names(manifest)) or NO_LAYER}
     return load_config(flags, environ)
 
 
@@ -64,8 +69,9 @@ def warn_of_other_directory(path: Path, loaded: LoadedConfig) -> None:
 
 def source_options(settings: MemberSettings) -> SourceOptions:
     """Return the settings that locate a member's data."""
+    layers = {layer.name: layer.options for layer in settings.layers}
     return SourceOptions(
-        settings.backend.options, settings.wal.options, settings.wal_dir
+        settings.backend.options, settings.wal.options, settings.wal_dir, layers
     )
 
 
@@ -89,6 +95,11 @@ def split_flags(
     }
     old = {manifest[kind] for kind in STORED_KINDS}
     new = {kept.get(kind, given.config.get(kind)) for kind in STORED_KINDS}
+    stored = layer_names(manifest) if "format" in manifest else given.config.layer
+    old.update(stored)
+    new.update(given.config.layer or stored)
+    if stored and not given.config.layer:
+        kept["layer"] = ",".join(stored)
     plugins = {
         text: parse_option_flag(text).plugin.lower() for text in flags.get("set", [])
     }

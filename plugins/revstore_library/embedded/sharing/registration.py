@@ -147,7 +147,7 @@ def _describe(settings: MemberSettings) -> dict[str, Any]:
     """Return the settings by the names of ``open``'s arguments, without secrets."""
     described: dict[str, Any] = {}
     for name, value in msgspec.structs.asdict(settings).items():
-        if name in ("convert_backend", "old_backend_options"):
+        if name in ("convert_backend", "old_backend_options", "old_layer_options"):
             continue  # Only the first owner uses them.
         if isinstance(value, PluginChoice):
             described[name] = value.name

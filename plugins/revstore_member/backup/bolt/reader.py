@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from struct import unpack_from
 
@@ -17,6 +18,7 @@ from revstore.common.closing import Closing
 from revstore.common.platform import try_lock
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore.interfaces.backend import Pair
+from revstore.interfaces.layer import Layer
 from revstore_member.backup.bolt import pages
 from revstore_member.backup.bolt.pages import (
     BUCKET_HEADER,
@@ -24,6 +26,7 @@ from revstore_member.backup.bolt.pages import (
     PAGE_HEADER,
     Meta,
 )
+from revstore_member.layers.files import FrameReader
 from revstore_member.state.mvcc.bulk.batches import RowBatch
 
 BATCH_BYTES = 256 << 10
@@ -40,8 +43,12 @@ Leaf = tuple[int, bytes]
 class BoltFile(Closing):
     """An open database file; a context manager."""
 
-    def __init__(self, path: Path, size_bytes: int = 0) -> None:
+    def __init__(
+        self, path: Path, size_bytes: int = 0, layers: Layer | None = None
+    ) -> None:
         """Open a file; pass ``size_bytes`` if other data follows the database.
+
+        ``layers`` are for a temporary file that a member has written through them.
 
         Raises:
             CorruptionError: the file is truncated or is not a bbolt database.
@@ -59,7 +66,12 @@ class BoltFile(Closing):
             self._size = size_bytes or os.fstat(self._file).st_size
         except OSError as exc:
             raise StorageError(f"{path} cannot be opened: {exc}") from exc
+        self._pread: Callable[[int, int], bytes] = partial(os.pread, self._file)
         try:
+            if layers is not None:
+                frames = FrameReader(self._file, layers)
+                self._pread = frames.pread
+                self._size = size_bytes or frames.size_bytes
             self._meta = self._find_meta()
             expected = self._meta.pages * self._meta.page_bytes
             if self._size < expected:
@@ -266,8 +278,10 @@ class BoltFile(Closing):
     def _read(self, offset: int, size: int) -> bytes:
         size = min(size, max(self._size - offset, 0))
         self._read_bytes += size
+        if self._file < 0:  # Its number may belong to another file by now.
+            raise StorageError(f"{self._path} is closed")
         try:
-            return os.pread(self._file, size, offset)
+            return self._pread(size, offset)
         except OSError as exc:
             raise StorageError(f"{self._path} cannot be read: {exc}") from exc
 

@@ -33,6 +33,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from revstore.common import logs
 from revstore.common.directory_lock import DirectoryLock
@@ -54,6 +55,9 @@ from revstore_member.replica.startup.datadir import (
 )
 from revstore_member.replica.startup.manifest import DAMAGED, Manifest, read_manifest
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
+
+if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
 
 LOG = logs.get(__name__)
 
@@ -87,9 +91,10 @@ class RepairFiles:
     def of(cls, settings: MemberSettings) -> RepairFiles:
         return cls(settings.data_dir, settings.wal_dir, settings.backend.name)
 
-    def make_inbox(self) -> FileInbox:
+    def make_inbox(self, layers: Layer | None) -> FileInbox:
         """Return the inbox for a peer's snapshots. It calls ``make_room`` for space."""
-        return FileInbox(self._member / "snapshot.in", partial(make_room, self))
+        path = self._member / "snapshot.in"
+        return FileInbox(path, partial(make_room, self), layers)
 
     def read_note(self, name: str) -> bytes | None:
         try:

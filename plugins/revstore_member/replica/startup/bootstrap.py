@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
+from importlib import import_module
 from math import ceil
 from pathlib import Path
 from random import Random
@@ -27,7 +28,7 @@ from revstore_member.replica.external import cache
 from revstore_member.replica.mode import MANUAL, Mode
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.leases import outage_min_s
-from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.settings import MemberSettings, PluginChoice
 from revstore_member.replica.shell_interface import Shell
 from revstore_member.replica.space.volumes import Volumes
 from revstore_member.replica.startup.checks import (
@@ -36,6 +37,7 @@ from revstore_member.replica.startup.checks import (
     check_start,
     explaining_lock,
     in_use_error,
+    is_used_backend,
     is_used_log,
     read_applied_index,
 )
@@ -66,7 +68,9 @@ from revstore_member.state.watch.hub import WatchHub
 from revstore_member.state.watch.options import WatchOptions
 
 if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
     from revstore.interfaces.policy import Policy
+    from revstore_member.layers.stack import Layers
 
 LOG = logs.get(__name__)
 
@@ -107,6 +111,53 @@ class PluginFactory(Protocol):
     def make_policy(
         self, name: str, options: Mapping[str, Any] | None = None
     ) -> Policy: ...
+    def make_layer(
+        self, name: str, options: Mapping[str, Any] | None = None
+    ) -> Layer: ...
+
+
+def make_layers(
+    plugins: PluginFactory, choices: Sequence[PluginChoice]
+) -> Layers | None:
+    """Return the layers, or None if there are none. Raises: ConfigError, PluginError."""
+    if not choices:
+        return None
+    # A running member must not import; see ``preload``.
+    import_module("revstore_member.layers.files")
+    from revstore_member.layers.stack import Layers
+
+    return Layers({c.name: plugins.make_layer(c.name, c.options) for c in choices})
+
+
+def open_backend(
+    plugins: PluginFactory, choice: PluginChoice, path: Path, layers: Layer | None
+) -> Backend:
+    """Open a backend for a store's rows. Raises: see ``PluginManager``."""
+    options = dict(choice.options)
+    backend = plugins.make_backend(choice.name, path, tables.KEYSPACES, options)
+    if layers is None:
+        return backend
+    from revstore_member.layers.backend import LayeredBackend
+
+    return LayeredBackend(backend, layers)
+
+
+def open_wal(
+    plugins: PluginFactory,
+    choice: PluginChoice,
+    path: Path,
+    layers: Layer | None,
+    metadata: bytes = b"",
+    *,
+    threaded: bool = False,
+) -> Wal:
+    """Open a log; ``metadata`` is for a new one. Raises: see ``PluginManager``."""
+    wal = plugins.make_wal(choice.name, path, metadata, threaded, dict(choice.options))
+    if layers is None:
+        return wal
+    from revstore_member.layers.log import LayeredWal
+
+    return LayeredWal(wal, layers)
 
 
 def open_replica(
@@ -192,6 +243,7 @@ def open_replica(
             mode,
             volumes,
             storage.notes,
+            storage.layers,
         )
         seed = state.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, state.id, cluster_id, seed, wall_now)
@@ -228,19 +280,22 @@ def _open_storage(
     metadata = new_metadata or entries.encode_metadata(
         IDS_FROM_LOG.member_id, IDS_FROM_LOG.cluster_id
     )
-    name, options = settings.wal.name, dict(settings.wal.options)
+    layers = storage.layers
+    name = settings.wal.name
     with explaining_lock(storage, "wal", name):
-        wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
+        wal = open_wal(
+            plugins, settings.wal, storage.wal, layers, metadata, threaded=threaded
+        )
     on_error.callback(close_quietly, wal.close)
     if storage.is_new and is_used_log(wal, metadata, founding_entries):
         raise in_use_error("wal", name)
     if new_metadata is None and wal.recovery().metadata == metadata:
         raise LostLogError(damaged(storage.wal, "has lost its log files"))
-    name, options = settings.backend.name, dict(settings.backend.options)
+    name = settings.backend.name
     with explaining_lock(storage, "backend", name):
-        backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
+        backend = open_backend(plugins, settings.backend, storage.backend, layers)
     on_error.callback(close_quietly, backend.close)
-    if storage.is_new and read_applied_index(backend):
+    if storage.is_new and is_used_backend(backend):
         raise in_use_error("backend", name)
     finish_install(backend, wal, storage.inbox)
     applied = read_applied_index(backend)

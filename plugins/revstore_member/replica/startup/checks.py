@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -40,6 +41,9 @@ from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.rows.meta_row import STATE_KEY, decode_state
 from revstore_member.state.mvcc.store import Store
 
+if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
+
 LOG = logs.get(__name__)
 
 
@@ -54,6 +58,7 @@ class MemberStorage(msgspec.Struct, frozen=True):
     """If True, a missing log is an error instead of the sign of a new member."""
     is_new: bool = False
     """True if the directories were empty, so any data comes from somewhere else."""
+    layers: Layer | None = None
 
 
 def in_use_error(kind: str, name: str) -> ConfigError:
@@ -74,6 +79,14 @@ def explaining_lock(storage: MemberStorage, kind: str, name: str) -> Iterator[No
         if storage.is_new:
             raise in_use_error(kind, name) from exc
         raise
+
+
+def is_used_backend(backend: Backend) -> bool:
+    """Return True if a backend that should be empty has applied entries."""
+    try:
+        return read_applied_index(backend) > 0
+    except CorruptionError:  # It may have other layers.
+        return True
 
 
 def is_used_log(wal: Wal, metadata: bytes, founding_entries: int) -> bool:

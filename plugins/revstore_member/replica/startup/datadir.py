@@ -7,7 +7,8 @@ Invariants:
 2. The log and backend directories record the data directory's ID. This detects
    subdirectories copied from elsewhere, as well as an unmounted WAL disk.
 3. An existing directory is not changed before ``complete``, apart from its lock,
-   a ``conversion`` and ``migrations``.
+   a ``conversion``, ``migrations`` and ``record_layers``.
+4. The manifest has a sample of each form in which the layers have written.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ import json
 import os
 import shutil
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from revstore.common import logs
 from revstore.common.damage import damaged
@@ -28,19 +31,25 @@ from revstore.common.platform import (
     sync_file,
 )
 from revstore.errors import ConfigError, StorageError
-from revstore.version import DIRECTORY_FORMAT, revstore_version
+from revstore.version import revstore_version
 from revstore_member.replica.startup.hints import migrate_command
 from revstore_member.replica.startup.manifest import (
+    INCOMING,
+    LAYERS,
     MANIFEST,
     SPARE,
+    STAGED,
+    SWITCHING,
     UNFINISHED,
     Manifest,
+    check_layers,
     has_data,
     is_foreign,
     is_intact,
     manifest_backend,
     read_manifest,
     save_spare,
+    with_format,
 )
 from revstore_member.replica.startup.neighbors import nested_stores
 from revstore_member.replica.startup.open_marker import (
@@ -49,6 +58,9 @@ from revstore_member.replica.startup.open_marker import (
     set_marker,
 )
 from revstore_member.state.migrations import mark_manifest
+
+if TYPE_CHECKING:
+    from revstore_member.layers.stack import Layers
 
 __all__ = [
     "ID_FILE",
@@ -77,7 +89,12 @@ class DataDir:
     """An open, locked data directory."""
 
     def __init__(
-        self, path: Path, wal_dir: Path | None, backend: str, wal: str
+        self,
+        path: Path,
+        wal_dir: Path | None,
+        backend: str,
+        wal: str,
+        layers: Layers | None = None,
     ) -> None:
         """Open and lock the directory, or begin creating it; see ``complete``.
 
@@ -85,7 +102,7 @@ class DataDir:
             LockedError: the directory is already open.
             FormatError: the directory uses a newer format.
             ConfigError: the directory was created with a different backend or WAL
-                plugin, or its log is missing.
+                plugin, its log is missing, or ``layers`` cannot read it.
             StorageError: the directory cannot be created or read.
         """
         # Resolve symbolic links now: they could change while the store is open.
@@ -93,6 +110,8 @@ class DataDir:
         self.path = path
         self.backend_path = path / MEMBER / backend
         self.wal_path = Path(os.path.realpath(wal_dir or path / MEMBER / "wal"))
+        self.layers = layers
+        """All that is stored in the directory must pass through these."""
         self._given_wal_dir = wal_dir
         self._lock: DirectoryLock | None = None
         self._unfinished = self._marked = False
@@ -119,6 +138,7 @@ class DataDir:
 
     def _open(self, backend: str, wal: str) -> None:
         manifest = read_manifest(self.path)
+        check_layers(self.path, manifest, self.layers)
         check_not_copied(self.path)
         wanted = {"backend": backend, "wal": wal}
         if changes := {k: name for k, name in wanted.items() if name != manifest[k]}:
@@ -126,6 +146,8 @@ class DataDir:
         check_ids(self.path, self.backend_path, self.wal_path, manifest)
         for subdir in (self.backend_path, self.wal_path):
             make_durable(subdir)
+        if manifest.get(SWITCHING):
+            self._finish_switch()
         self._log_files = set(_list_files(self.wal_path))
         self._keep()
 
@@ -186,14 +208,14 @@ class DataDir:
         directory_id = os.urandom(8).hex()
         self._unfinished = True
         manifest = {
-            "format": DIRECTORY_FORMAT,
             "backend": backend,
             "wal": wal,
             "revstore": revstore_version(),
             "id": directory_id,
             "wal_dir": str(self.wal_path),
+            LAYERS: self.layers and self.layers.record(),
         }
-        write_file(self.path / UNFINISHED, json.dumps(manifest, indent=2))
+        write_file(self.path / UNFINISHED, json.dumps(with_format(manifest), indent=2))
         for subdir in (self.backend_path, self.wal_path):
             make_durable(subdir)
             write_file(subdir / ID_FILE, directory_id)
@@ -230,6 +252,36 @@ class DataDir:
             if _read_id(subdir) != manifest.get("id"):
                 write_file(subdir / ID_FILE, manifest.get("id", ""))
 
+    def record_layers(self) -> None:
+        """Call this before a write to an existing directory (invariant 4).
+
+        Raises: StorageError.
+        """
+        if self.layers is None or self._unfinished:
+            return
+        try:
+            stored = read_manifest(self.path)[LAYERS]
+            if (record := self.layers.record(stored)) != stored:
+                self._change_manifest({LAYERS: record})
+        except OSError as exc:
+            raise StorageError(f"data directory {self.path}: {exc}") from exc
+        if not self.layers.is_uniform(record):
+            LOG.warn(
+                "older values still need a layer's previous key or options; start "
+                "once with convert-backend to rewrite them"
+            )
+
+    def _change_manifest(self, changes: dict[str, Any]) -> None:
+        """Change the manifest atomically. Raises: OSError."""
+        manifest = read_manifest(self.path)
+        # The spare overrides the manifest, so first repair the manifest and delete the
+        # spare. One rename then makes the change.
+        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
+        (self.path / SPARE).unlink(missing_ok=True)
+        sync_directory(self.path / MEMBER)
+        manifest = with_format(manifest | changes | {"revstore": revstore_version()})
+        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
+
     def remove_new_log(self) -> None:
         """Remove the files that have appeared in the log's directory since opening."""
         with suppress(OSError):
@@ -264,7 +316,7 @@ class DataDir:
             with suppress(OSError):
                 self._new_directories.pop().rmdir()
 
-    # ----- changing the backend; see ``conversion``. All raise OSError.
+    # ----- changing the backend or the layers; see ``conversion``. All raise OSError.
 
     def add_backend(self, name: str) -> None:
         """Prepare an empty directory for a second backend. Also raises ConfigError."""
@@ -285,19 +337,35 @@ class DataDir:
 
     def switch_backend(self, name: str) -> None:
         """Make the second backend the store, atomically. Close the directory next."""
-        manifest = read_manifest(self.path)
-        # The spare overrides the manifest, so first repair the manifest and delete the
-        # spare. One rename then makes the switch.
-        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
-        (self.path / SPARE).unlink(missing_ok=True)
-        sync_directory(self.path / MEMBER)
-        manifest.update(
-            backend=name, format=DIRECTORY_FORMAT, revstore=revstore_version()
-        )
-        write_file(self.path / MANIFEST, json.dumps(manifest, indent=2))
+        self._change_manifest({"backend": name})
+
+    def switch_layers(self, backend: str, layers: Layers | None) -> None:
+        """Make the staged files the store, atomically. Close the directory next.
+
+        The next one to open it moves them into place.
+        """
+        record = layers and layers.record()
+        self._change_manifest({"backend": backend, LAYERS: record, SWITCHING: True})
+
+    def _finish_switch(self) -> None:
+        from revstore_member.replica.startup.staging import move_in
+
+        member = self.path / MEMBER
+        snapshots = list(member.glob("snapshot.*"))
+        move_in(member, partial(_clear_directory, member, snapshots))
+        for place in (self.backend_path, self.wal_path):
+            move_in(place, partial(self._clear_replaced, place))
+        self._change_manifest({SWITCHING: False})
+
+    def _clear_replaced(self, place: Path) -> None:
+        paths = self._old_files(place)
+        _clear_directory(place, [path for path in paths if path.name != ID_FILE])
 
     def drop_other_backend(self) -> None:
         """Delete what a conversion has left: its unfinished copy, or the old files."""
+        for place in (self.path / MEMBER, self.backend_path, self.wal_path):
+            if left := list(filter(Path.exists, (place / STAGED, place / INCOMING))):
+                _clear_directory(place, left)
         record = self.path / CONVERTING
         if not record.exists():
             return
@@ -311,15 +379,20 @@ class DataDir:
         sync_directory(record.parent)
 
     def _drop_backend(self, place: Path, *, is_old: bool) -> None:
+        paths = self._old_files(place) if is_old else self._backend_files(place)
+        _clear_directory(place, paths)
+        with suppress(OSError):  # Links and mount points stay.
+            place.rmdir()
+
+    def _old_files(self, place: Path) -> list[Path]:
+        """List the files of a backend or log that a conversion has replaced."""
         paths = self._backend_files(place)
-        if is_old and (place.is_symlink() or place.is_mount()):
+        if place.is_symlink() or place.is_mount() or place.parent.name != MEMBER:
             # The disk may also hold other directories, such as an archive.
             for kept in list(filter(Path.is_dir, paths)):
                 LOG.warn(f"kept {kept}; delete it if it belongs to the old backend")
                 paths.remove(kept)
-        _clear_directory(place, paths)
-        with suppress(OSError):  # Links and mount points stay.
-            place.rmdir()
+        return paths
 
     def _backend_files(self, place: Path) -> list[Path]:
         """List a backend's directory, without any log or backend that lies inside."""

@@ -15,6 +15,8 @@ module in parentheses owns the file::
             <backend>/       the backend's files
                 directory.id     the same
             converting       both backends of a conversion, until one is gone (datadir)
+            .staged/         the new files of a change of layers; also in wal/ and
+                             <backend>/ (staging)
             snapshot.*       a snapshot that is being received (snapshot_inbox)
             archive.json     the member's position in the archive (revstore_archive)
             archive.times    the times of its recent entries (revstore_archive)

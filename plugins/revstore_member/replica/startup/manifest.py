@@ -9,18 +9,29 @@ import json
 import re
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from revstore.common.damage import damaged
-from revstore.errors import CorruptionError, FormatError
-from revstore.version import DIRECTORY_FORMAT
+from revstore.errors import ConfigError, CorruptionError, FormatError
+from revstore.plugin.kinds import NO_LAYER
+from revstore.version import DIRECTORY_FORMAT, LAYERED_FORMAT
 from revstore_member.replica.startup.checksum_line import ChecksumLine
+
+if TYPE_CHECKING:
+    from revstore_member.layers.stack import Layers
 
 MANIFEST = "revstore.json"
 UNFINISHED = "revstore.json.new"
 SPARE = "member/manifest.spare"
 DAMAGED = "damaged"
 """The directory in which a repair keeps the member's old files."""
+STAGED = ".staged"
+INCOMING = ".incoming"
+"""The subdirectories that have the new files of a change of layers; see ``staging``."""
+LAYERS = "layers"
+"""The manifest's ``stack.Record``, if the directory has layers."""
+SWITCHING = "switching"
+"""Set in a manifest that describes the staged files, until they are all in place."""
 
 Manifest = dict[str, Any]
 
@@ -40,6 +51,7 @@ def read_manifest(path: Path, name: str = MANIFEST) -> Manifest:
         _check_format(path, manifest)
         if not all(isinstance(manifest[key], str) for key in ("backend", "wal")):
             raise TypeError("a plugin name is not a string")
+        _check_record(manifest)
     except (ValueError, KeyError, TypeError, FileNotFoundError) as exc:
         if spare is None:
             raise damaged(path / name, f"is corrupt: {exc!r}") from exc
@@ -47,18 +59,53 @@ def read_manifest(path: Path, name: str = MANIFEST) -> Manifest:
     if spare is None or is_foreign(manifest.get("id"), spare.get("id")):
         return manifest
     _check_format(path, spare)
-    return manifest | {
-        key: spare[key] for key in ("backend", "wal", "id") if key in spare
+    unlayered = {key: value for key, value in manifest.items() if key != LAYERS}
+    return unlayered | {
+        key: spare[key] for key in ("backend", "wal", "id", LAYERS) if key in spare
     }
 
 
 def _check_format(path: Path, manifest: Manifest) -> None:
-    if (version := int(manifest["format"])) > DIRECTORY_FORMAT:
+    if (version := int(manifest["format"])) > LAYERED_FORMAT:
         raise FormatError(
             f"data directory {path} has format {version}, but this version supports up "
-            f"to {DIRECTORY_FORMAT}; upgrade revstore (the data was written by "
+            f"to {LAYERED_FORMAT}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer version')})"
         )
+
+
+def _check_record(manifest: Manifest) -> None:
+    """Raise KeyError, TypeError or ValueError if the record of the layers is damaged."""
+    for layer in manifest.get(LAYERS, ()):
+        samples = list(map(bytes.fromhex, dict(layer["samples"]).values()))
+        if not samples or not isinstance(layer["name"], str):
+            raise TypeError("a layer has no name or no sample")
+
+
+def with_format(manifest: Manifest) -> Manifest:
+    """Return a manifest without its unused keys, in the lowest format that fits it."""
+    unused = [key for key in (LAYERS, SWITCHING) if not manifest.get(key)]
+    kept = {key: value for key, value in manifest.items() if key not in unused}
+    is_layered = LAYERS in kept or SWITCHING in kept
+    return kept | {"format": LAYERED_FORMAT if is_layered else DIRECTORY_FORMAT}
+
+
+def layer_names(manifest: Manifest) -> list[str]:
+    """Return the names of a directory's layers, in order."""
+    return [layer["name"] for layer in manifest.get(LAYERS, ())]
+
+
+def check_layers(path: Path, manifest: Manifest, layers: Layers | None) -> None:
+    """Raise ConfigError unless these layers can read all that the directory has."""
+    stored, wanted = layer_names(manifest), layers.names if layers else []
+    if stored != wanted:
+        raise ConfigError(
+            f"data directory {path} has layer {','.join(stored) or NO_LAYER!r}, not "
+            f"{','.join(wanted) or NO_LAYER!r}. To keep that, leave the setting out. To "
+            "change it, set convert-backend (convert_backend=True in Python)"
+        )
+    if layers is not None:
+        layers.check_samples(manifest[LAYERS], f"data directory {path}")
 
 
 def is_intact(path: Path) -> bool:

@@ -22,6 +22,7 @@ from revstore_member.replica.startup import layout
 from revstore_member.replica.startup.bootstrap import (
     LostLogError,
     close_quietly,
+    make_layers,
     open_replica,
 )
 from revstore_member.replica.startup.checks import MemberStorage
@@ -58,15 +59,16 @@ def open_member(
     """
     if mode is not EMBEDDED:
         load_deferred_modules()
-    directory = DataDir(
-        settings.data_dir, settings.wal_dir, settings.backend.name, settings.wal.name
-    )
+    layers = make_layers(plugins, settings.layers)
+    names = settings.backend.name, settings.wal.name
+    directory = DataDir(settings.data_dir, settings.wal_dir, *names, layers)
     try:
         files = RepairFiles(directory.path, directory.wal_path, settings.backend.name)
         restriction = notes.find_restriction(files, settings.data_dir)
         if restriction and not (directory.is_new or settings.force_new_cluster):
             raise restriction  # The member is known to lack entries.
-        inbox = files.make_inbox()
+        directory.record_layers()
+        inbox = files.make_inbox(layers)
         if directory.is_new:  # The notes on an earlier log's identity may be left.
             for name in (layout.DEPLOYMENT, layout.FORCINGS, layout.OUTLIVED):
                 try_note(files, name, None)
@@ -82,6 +84,7 @@ def open_member(
             files,
             has_log,
             directory.is_new,
+            layers,
         )
         replica = open_replica(
             settings,

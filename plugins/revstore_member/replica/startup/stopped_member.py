@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -18,18 +18,30 @@ from revstore.interfaces.wal import Wal
 from revstore.types import SnapshotMeta
 from revstore_member.replica.damage.scrubber import verify_rows
 from revstore_member.replica.external.cache import is_cache
-from revstore_member.replica.startup.bootstrap import PluginFactory
+from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup.bootstrap import (
+    PluginFactory,
+    make_layers,
+    open_backend,
+    open_wal,
+)
 from revstore_member.replica.startup.checks import (
     MemberStorage,
     check_log_range,
     read_applied_index,
 )
 from revstore_member.replica.startup.datadir import MEMBER, DataDir
-from revstore_member.replica.startup.manifest import Manifest, read_manifest
+from revstore_member.replica.startup.manifest import (
+    Manifest,
+    layer_names,
+    read_manifest,
+)
 from revstore_member.replica.storage.snapshot_inbox import FileInbox
 from revstore_member.replica.storage.snapshots import finish_install
-from revstore_member.state.mvcc import tables
 from revstore_member.state.snapshot.writer import describe, write_snapshot
+
+if TYPE_CHECKING:
+    from revstore_member.layers.stack import Layers
 
 OPTIONS_HINT = (
     "if the member runs with options for this plugin, pass the same ones with --set or "
@@ -43,6 +55,8 @@ class SourceOptions(msgspec.Struct, frozen=True):
     backend: Mapping[str, Any] = {}
     wal: Mapping[str, Any] = {}
     wal_dir: Path | None = None
+    layers: Mapping[str, Mapping[str, Any]] = {}
+    """The options of its layers, by name."""
 
 
 NO_OPTIONS = SourceOptions()
@@ -63,6 +77,16 @@ def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
     return Path(os.path.realpath(wal_dir or original))
 
 
+def stored_layers(
+    manifest: Manifest, options: SourceOptions, plugins: PluginFactory
+) -> Layers | None:
+    """Return a directory's layers, unchecked. Raises: ConfigError, PluginError."""
+    # Only a manifest that was guessed from the files has no format.
+    names = layer_names(manifest) if "format" in manifest else list(options.layers)
+    choices = [PluginChoice(name, options.layers.get(name, {})) for name in names]
+    return make_layers(plugins, choices)
+
+
 def open_stopped_member(
     path: Path,
     options: SourceOptions,
@@ -75,6 +99,7 @@ def open_stopped_member(
 
     A plugin's options may say where its data is. Without them it opens another, empty
     store, so that is rejected. Without ``verify``, the caller must check the rows.
+    A caller that writes must first call ``record_layers``.
 
     Raises:
         ConfigError: a plugin has opened an empty store.
@@ -83,9 +108,12 @@ def open_stopped_member(
     manifest = read_manifest(path)
     backend_name, wal_name = manifest["backend"], manifest["wal"]
     wal_dir = find_log(path, manifest, options.wal_dir)
-    directory = DataDir(path, wal_dir, backend_name, wal_name)
+    layers = stored_layers(manifest, options, plugins)
+    directory = DataDir(path, wal_dir, backend_name, wal_name, layers)
     stack.callback(directory.close)
-    wal = plugins.make_wal(wal_name, directory.wal_path, b"", False, options.wal)
+    wal = open_wal(
+        plugins, PluginChoice(wal_name, options.wal), directory.wal_path, layers
+    )
     stack.callback(wal.close)
     if wal.capabilities.persistent and not wal.recovery().metadata:
         wal.close()
@@ -95,11 +123,14 @@ def open_stopped_member(
             "it ran with --wal-dir, start it once with that flag, or give 'migrate' "
             "--from-wal-dir"
         )
-    backend = plugins.make_backend(
-        backend_name, directory.backend_path, tables.KEYSPACES, options.backend
-    )
+    choice = PluginChoice(backend_name, options.backend)
+    backend = open_backend(plugins, choice, directory.backend_path, layers)
     stack.callback(backend.close)
-    inbox = FileInbox(directory.path / MEMBER / "snapshot.in")
+    inbox = FileInbox(
+        snapshot := directory.path / MEMBER / "snapshot.in", layers=layers
+    )
+    if snapshot.exists() and backend.capabilities.persistent:
+        directory.record_layers()
     finish_install(backend, wal, inbox)
     applied = read_applied_index(backend)
     # A marker is written only for entries that are durable in the backend.

@@ -13,10 +13,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Protocol
+from typing import TYPE_CHECKING, BinaryIO, Protocol
 
 from revstore.common.platform import sync_directory, sync_file
 from revstore.errors import StorageError
+
+if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
 
 SYNC_BYTES = 32 << 20
 """Bytes written to a spool between syncs, to keep the final sync short."""
@@ -60,16 +63,22 @@ class Inbox(Protocol):
 class FileSpool:
     """A ``Spool`` backed by a file, which ``commit`` renames to ``target``."""
 
-    def __init__(self, path: Path, target: Path) -> None:
+    def __init__(self, path: Path, target: Path, layers: Layer | None = None) -> None:
         self.path = path
         self._target = target
+        self._layers = layers
+        self._encode: Callable[[bytes], bytes] | None = None
+        if layers is not None:
+            from revstore_member.layers.files import FrameWriter
+
+            self._encode = FrameWriter(layers).encode
         self._unsynced = 0
         with _storage_errors("created", path):
             self._file = open(path, "wb", buffering=0)  # noqa: SIM115 - see finish
 
     def write(self, chunk: bytes) -> None:
         with _storage_errors("written", self.path):
-            view = memoryview(chunk)
+            view = memoryview(self._encode(chunk) if self._encode else chunk)
             while view:
                 view = view[self._file.write(view) :]
             self._unsynced += len(chunk)
@@ -84,7 +93,7 @@ class FileSpool:
 
     def open(self) -> BinaryIO:
         with _storage_errors("read", self.path):
-            return self.path.open("rb")
+            return _open(self.path, self._layers)
 
     def commit(self) -> None:
         with _storage_errors("committed", self._target):
@@ -101,11 +110,15 @@ class FileInbox:
     """An ``Inbox`` that keeps the snapshot at ``path`` and spools next to it."""
 
     def __init__(
-        self, path: Path, make_room: Callable[[bool], None] = lambda is_received: None
+        self,
+        path: Path,
+        make_room: Callable[[bool], None] = lambda is_received: None,
+        layers: Layer | None = None,
     ) -> None:
         """``make_room`` is called before a snapshot is received, and installed."""
         self._path = path
         self._make_room = make_room
+        self._layers = layers
         self._spools = 0
 
     def spool(self) -> FileSpool:
@@ -113,11 +126,12 @@ class FileInbox:
         self._make_room(False)
         # Use a new name, in case a thread is still writing to the previous spool.
         self._spools += 1
-        return FileSpool(self._path.with_suffix(f".spool{self._spools}"), self._path)
+        path = self._path.with_suffix(f".spool{self._spools}")
+        return FileSpool(path, self._path, self._layers)
 
     def open(self) -> BinaryIO | None:
         with _storage_errors("read", self._path), suppress(FileNotFoundError):
-            return self._path.open("rb")
+            return _open(self._path, self._layers)
         return None
 
     def prepare_install(self) -> None:
@@ -134,6 +148,14 @@ class FileInbox:
         with _storage_errors("received", self._path):
             for path in self._path.parent.glob(f"{self._path.stem}.spool*"):
                 path.unlink(missing_ok=True)
+
+
+def _open(path: Path, layers: Layer | None) -> BinaryIO:
+    if layers is None:
+        return path.open("rb")
+    from revstore_member.layers.files import open_file
+
+    return open_file(path, layers)
 
 
 @contextmanager

@@ -6,12 +6,12 @@ than raised, so that they can all be reported at once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from revstore.errors import ConfigError
-from revstore.plugin.kinds import KINDS, OPTIONAL_KINDS, Kind
+from revstore.plugin.kinds import KINDS, NO_LAYER, OPTIONAL_KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, PluginOption
@@ -64,6 +64,8 @@ class ConfigBuilder:
         self.stored_backend = ""
         """The backend of an existing data directory, if that was looked up."""
         self.old_backend_options: dict[str, Any] = {}
+        self.stored_layers: Sequence[str] = ()
+        self.old_layer_options: dict[str, dict[str, Any]] = {}
         self.optional_options: dict[tuple[Kind, str], dict[str, Any]] = {}
         self.listener_flags: dict[str, Any] = {}
         self.has_file = False
@@ -184,12 +186,16 @@ class ConfigBuilder:
         else:
             self.warnings.append(f"{origin}: {name} has no effect: {flag.reason}")
 
-    def follow_directory(self, backend: str, wal: str) -> None:
+    def follow_directory(self, backend: str, wal: str, layers: Sequence[str]) -> None:
         """Keep a data directory's plugins, unless others were set explicitly.
 
         Call this before ``apply_profile``, because the profile ranks lower.
         """
         self.stored_backend = backend
+        self.stored_layers = layers
+        # An empty setting may be a template's missing variable, and must not decrypt.
+        if layers and not self["layer"]:
+            self.set("layer", tuple(layers), DIRECTORY_ORIGIN)
         if not self.is_set("wal"):
             self.set("wal", wal, DIRECTORY_ORIGIN)
         if self.is_set("backend"):
@@ -248,7 +254,8 @@ class ConfigBuilder:
         plugins: list[tuple[Kind, str]] = []
         for kind in OPTIONAL_KINDS:
             names = [self[kind]] if isinstance(self[kind], str) else self[kind]
-            plugins += [(kind, name) for name in names if name]
+            if (kind, *names) != ("layer", NO_LAYER):
+                plugins += [(kind, name) for name in names if name]
         return plugins
 
     def resolve_options(self) -> dict[Kind, dict[str, Any]]:
@@ -285,6 +292,8 @@ class ConfigBuilder:
                 self.origins[f"transport.{plugin}.{field}"] = origin
             elif self._converts_from(given_kind, plugin):
                 self.old_backend_options[field] = value
+            elif not kinds and plugin in self.stored_layers:
+                self.old_layer_options.setdefault(plugin, {})[field] = value
             elif not kinds and not is_other:
                 message = (
                     f"{origin}: {name} has no effect: plugin {plugin!r} is not in use "

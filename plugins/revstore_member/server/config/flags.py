@@ -51,7 +51,8 @@ class ServerConfig:
         Format.PLUGIN,
     )
     convert_backend: bool = PLUGINS(
-        False, "At startup, convert a data directory that has another backend."
+        False,
+        "At startup, convert a data directory that has another backend, other layers or an older key.",
     )
     wal: str = PLUGINS("segment", "Write-ahead log plugin.", Format.PLUGIN)
     consensus: str = PLUGINS(
@@ -80,7 +81,8 @@ class ServerConfig:
     )
     layer: tuple[str, ...] = PLUGINS(
         (),
-        "Layer plugins, which change values on their way to the backend and the log.",
+        "Layer plugins, which change values on their way to the backend and the log. "
+        "An existing data directory keeps its own; none removes them.",
         Format.PLUGINS,
         protection=Protection.PLUGINS,
     )

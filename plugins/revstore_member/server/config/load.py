@@ -23,6 +23,7 @@ from revstore.plugin.options import (
     parse_option_flag,
     parse_option_variable,
 )
+from revstore.plugin.sources import BUILTIN
 from revstore_member.server.config import checks, ignored, unsupported
 from revstore_member.server.config.all_flags import all_settings, known_flags
 from revstore_member.server.config.builder import (
@@ -87,6 +88,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     """Options for the transports that listen for clients beside the chosen one."""
     optional_options: dict[tuple[Kind, str], dict[str, Any]] = {}
     """The policies, the authenticator and the layers in order, each with its options."""
+    old_layer_options: dict[str, dict[str, Any]] = {}
+    """Options for the layers that ``convert-backend`` removes."""
 
     def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
         """Return the selecting flag, kind, name and options of each plugin in use."""
@@ -161,6 +164,7 @@ def load_config(
         config.old_backend_options,
         config.other_transport_options,
         config.optional_options,
+        config.old_layer_options,
     )
 
 
@@ -275,27 +279,32 @@ def _add_stored_plugins(config: ConfigBuilder) -> None:
     from revstore_member.replica.damage.repair_files import (
         find_manifest,  # Slow to import.
     )
+    from revstore_member.replica.startup.manifest import layer_names
 
     # Opening the directory reports these errors, or repairs their cause.
     with suppress(OSError, ValueError, StorageError):
         path = config["data-dir"] or checks.default_data_dir(config["name"])
         if manifest := find_manifest(Path(path)):
-            config.follow_directory(manifest["backend"], manifest["wal"])
+            layers = layer_names(manifest)
+            config.follow_directory(manifest["backend"], manifest["wal"], layers)
 
 
 def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> None:
     names = [config[flag] for flag in (*KINDS, "peer-transport")]
     names += [name for _, name in config.optional_plugins()]
+    names += config.stored_layers
     if config["convert-backend"] and config.stored_backend:
         names.append(config.stored_backend)
     if any(variable.startswith(OPTION_PREFIX) for variable in environ):
         names += config.other_transports()
+    # The key of a layer that is not enabled is a slip that ``resolve_options`` stops.
+    layers = [name for name, (kind, _) in BUILTIN.items() if kind == "layer"]
     for variable, text in sorted(environ.items()):
         if not variable.startswith(OPTION_PREFIX):
             continue
         if is_linked_service(variable, environ):
             continue
-        if option := parse_option_variable(variable, text, names):
+        if option := parse_option_variable(variable, text, [*names, *layers]):
             config.options.append(option)
         else:
             plugins = {name.upper().replace("-", "_") for name in names}

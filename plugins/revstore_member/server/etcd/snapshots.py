@@ -16,17 +16,19 @@ import msgspec
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, Snapshot
+from revstore.interfaces.layer import Layer
 from revstore.plugin.manager import PluginManager
 from revstore.version import ETCD_API_VERSION
 from revstore_member.backup.bolt.reader import BoltFile
 from revstore_member.backup.load import load_member
 from revstore_member.backup.save import Backup
+from revstore_member.layers.files import FrameWriter
 from revstore_member.replica.peers.codec import decode_message, encode_message
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import PluginChoice
+from revstore_member.replica.startup.bootstrap import open_backend
 from revstore_member.replica.storage.snapshot_inbox import Inbox
 from revstore_member.replica.storage.snapshots import IncomingSnapshot, SnapshotCodec
-from revstore_member.state.mvcc import tables
 from revstore_member.state.snapshot.format import SnapshotHeader
 from revstore_member.state.snapshot.writer import describe, write_snapshot
 
@@ -37,6 +39,7 @@ class EtcdSnapshotCodec(SnapshotCodec):
     def __init__(self, replica: Replica) -> None:
         self._cluster_id = replica.cluster_id
         self._backend = replica.settings.backend
+        self._layers = replica.layers
         self._directory = replica.settings.data_dir / "member" / "snapshot.db"
 
     def offer(self, message: Message, header: SnapshotHeader) -> bytes:
@@ -73,7 +76,7 @@ class EtcdSnapshotCodec(SnapshotCodec):
         self, message: Message, header: SnapshotHeader, token: bytes, inbox: Inbox
     ) -> IncomingSnapshot:
         return IncomingDatabase(
-            message, header, token, inbox, self._directory, self._backend
+            message, header, token, inbox, self._directory, self._backend, self._layers
         )
 
 
@@ -88,9 +91,12 @@ class IncomingDatabase(IncomingSnapshot):
         inbox: Inbox,
         directory: Path,
         backend: PluginChoice,
+        layers: Layer | None,
     ) -> None:
         super().__init__(message, header, token, inbox.spool())
         self._choice = backend
+        self._layers = layers
+        self._frames = None if layers is None else FrameWriter(layers)
         self._directory = directory
         self._path = directory / "db"
         try:
@@ -102,20 +108,16 @@ class IncomingDatabase(IncomingSnapshot):
 
     def write(self, piece: bytes) -> None:
         try:
-            self._file.write(piece)
+            self._file.write(self._frames.encode(piece) if self._frames else piece)
         except OSError as exc:
             raise StorageError(f"the snapshot could not be written: {exc}") from exc
 
     def finish(self) -> None:
         self._file.close()
-        backend = PluginManager().make_backend(
-            self._choice.name,
-            self._directory / "backend",
-            tables.KEYSPACES,
-            dict(self._choice.options),
-        )
+        path = self._directory / "backend"
+        backend = open_backend(PluginManager(), self._choice, path, self._layers)
         with closing(backend):
-            with BoltFile(self._path) as database:
+            with BoltFile(self._path, layers=self._layers) as database:
                 store = load_member(database, backend, self._directory)
             store.flushes.flush(sync=False)
             store.close()

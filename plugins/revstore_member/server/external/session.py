@@ -16,12 +16,14 @@ from revstore.errors import ConfigError, RevstoreError, Unavailable
 from revstore.interfaces.external_log import ExternalLog, LogHead
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
+from revstore_member.layers.external import LayeredLog, OtherLayersError
 from revstore_member.replica.damage import repair_files as files
 from revstore_member.replica.external.cache import CACHE_MEMBER_ID, ExternalStart
 from revstore_member.replica.external.origin import adopt, read_origin
 from revstore_member.replica.peers.peering import Peering, PeerSettings
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import MemberSettings
+from revstore_member.replica.startup.bootstrap import make_layers
 from revstore_member.replica.startup.datadir import has_data
 from revstore_member.replica.startup.start import JoinInfo
 from revstore_member.server.background import start_task
@@ -40,7 +42,7 @@ SLOWDOWN_CHECK_S = 5.0
 class ExternalSession:
     """A member's ``LogAccess``. It holds no resources until ``join`` is called."""
 
-    def __init__(self, open_log: Callable[[], ExternalLog], cluster_id: int) -> None:
+    def __init__(self, open_log: Callable[[], LayeredLog], cluster_id: int) -> None:
         self.cluster_id = cluster_id
         self.joining = JoinInfo(CACHE_MEMBER_ID, cluster_id)
         self.start = ExternalStart(self, cluster_id)
@@ -64,10 +66,10 @@ class ExternalSession:
 
         Raises: ConfigError, FormatError, PluginError.
         """
-        name, options = settings.consensus.name, settings.consensus.options
+        name = settings.consensus.name
         if peers is None or peers.transport.capabilities.etcd_peers:
             raise ConfigError(f"consensus {name!r} needs --peer-transport grpc or tcp")
-        open_log = partial(open_external_log, plugins, name, options)
+        open_log = _log_opener(settings, plugins)
         is_used = has_data(settings.data_dir) or files.is_set_aside(settings.data_dir)
         may_create = not is_used and not settings.force_new_cluster
         is_returning = is_used and not settings.force_new_cluster
@@ -161,6 +163,9 @@ class ExternalSession:
         replica = self._replica
         if replica.stopped:
             return
+        if isinstance(result, OtherLayersError):
+            replica.fail(result)
+            return
         if isinstance(result, Exception):
             now = replica.clock.now()
             if self._warned_at is None or now > self._warned_at + WARNING_INTERVAL_S:
@@ -186,6 +191,15 @@ class ExternalSession:
         self._transfers.load()
 
 
+def _log_opener(
+    settings: MemberSettings, plugins: PluginManager
+) -> Callable[[], LayeredLog]:
+    """Return a function that makes a client. Raises: ConfigError, PluginError."""
+    name, options = settings.consensus.name, settings.consensus.options
+    layers = make_layers(plugins, settings.layers)
+    return lambda: LayeredLog(open_external_log(plugins, name, options), layers)
+
+
 async def find_rebuild_obstacle(
     settings: MemberSettings, plugins: PluginManager
 ) -> str:
@@ -193,11 +207,10 @@ async def find_rebuild_obstacle(
 
     Raises: see ``ExternalSession.open``.
     """
-    name, options = settings.consensus.name, settings.consensus.options
-    open_log = partial(open_external_log, plugins, name, options)
+    open_log = _log_opener(settings, plugins)
     cluster_id = _cluster_of(settings.data_dir)
     open_own = _expecting(open_log, cluster_id)
-    head = await _wait_for_log(settings, open_own, lambda log: log.head())
+    head = await _wait_for_log(settings, open_own, LayeredLog.readable_head)
     if head is None or cluster_id not in (0, head.cluster_id):
         return "its store does not exist in the external log"
     return "the external log has lost entries" if head.lost else ""
@@ -210,9 +223,9 @@ def _cluster_of(data_dir: Path) -> int:
 
 
 def _expecting(
-    open_log: Callable[[], ExternalLog], cluster_id: int | None
-) -> Callable[[], ExternalLog]:
-    def open_expected() -> ExternalLog:
+    open_log: Callable[[], LayeredLog], cluster_id: int | None
+) -> Callable[[], LayeredLog]:
+    def open_expected() -> LayeredLog:
         log = open_log()
         if cluster_id is not None:
             log.expect(cluster_id)
@@ -223,8 +236,8 @@ def _expecting(
 
 async def _wait_for_log(
     settings: MemberSettings,
-    open_log: Callable[[], ExternalLog],
-    work: Callable[[ExternalLog], T],
+    open_log: Callable[[], LayeredLog],
+    work: Callable[[LayeredLog], T],
 ) -> T:
     """Run ``work`` on a connection of its own, retrying until the log is available."""
     with closing(open_log()) as log:
@@ -237,7 +250,7 @@ async def _wait_for_log(
 
 
 async def _check_not_archived(
-    settings: MemberSettings, open_log: Callable[[], ExternalLog]
+    settings: MemberSettings, open_log: Callable[[], LayeredLog]
 ) -> None:
     """Refuse to create an empty store in place of one that the log has lost."""
     from revstore_member.server.empty_start import RESTORE_EXTERNAL_LOG, check_new_store
@@ -249,8 +262,8 @@ async def _check_not_archived(
     await check_new_store(settings, exists, RESTORE_EXTERNAL_LOG)
 
 
-def _find(may_create: bool, log: ExternalLog) -> LogHead | None:
-    head = log.head()
+def _find(may_create: bool, log: LayeredLog) -> LogHead | None:
+    head = log.readable_head()
     if head is None and may_create:
         if log.create(SystemRandom().randrange(1, 1 << 64)):
             LOG.info("created a new store in the external log")

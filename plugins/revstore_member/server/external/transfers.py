@@ -24,6 +24,7 @@ from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.external_log import ExternalLog, LogSnapshot, LostEntriesError
 from revstore.proto import rpc_pb2
+from revstore_member.layers.external import OtherLayersError
 from revstore_member.replica.external.cache import log_snapshot
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.storage.snapshots import IncomingSnapshot, SnapshotRejected
@@ -112,6 +113,8 @@ class Transfers:
             try:
                 with closing(self._open_log()) as log:
                     await transfer(log)
+            except OtherLayersError as exc:
+                replica.fail(exc)
             except (Unavailable, ConfigError, SnapshotRejected, ApiError) as exc:
                 LOG.warn(failure, reason=f"{exc}")
                 await asyncio.sleep(replica.settings.election_timeout_s)

@@ -23,6 +23,7 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.proto.varint import varint
+from revstore_member.layers.backend import layer_of
 from revstore_member.state.mvcc import tables
 from revstore_member.state.mvcc.bulk.batches import Column, RowBatch
 from revstore_member.state.mvcc.bulk.refill import LOAD, Refill
@@ -69,8 +70,9 @@ class LogLoader(Closing):
         """
         self._refill = Refill(backend)
         self._progress = progress
-        self._by_user_key = Sorter(scratch)
-        self._sorters = {name: Sorter(scratch) for name in _SORTED_OTHERWISE}
+        layers = layer_of(self._refill.backend.engine)
+        self._by_user_key = Sorter(scratch, layers)
+        self._sorters = {name: Sorter(scratch, layers) for name in _SORTED_OTHERWISE}
         self._last_row_key = b""
         self._unreported_bytes = 0
 

@@ -25,6 +25,7 @@ from revstore.interfaces.backend import Pair
 from revstore_member.state.mvcc.bulk.batches import Column, RowBatch
 
 if TYPE_CHECKING:
+    from revstore.interfaces.layer import Layer
     from revstore_member.state.mvcc.reads import sort_kernel
 
 
@@ -37,14 +38,17 @@ MERGED_RUNS_MAX = 48
 _TRUNCATE_BYTES = 2 << 20
 _ROW_OVERHEAD_BYTES = 64
 """Counted for each row: the sort's index in memory, or the offsets in a file."""
+_ENCODED_GROWTH_MAX = 2
+"""Layers add a few KiB to a batch (Y-04), and all but a run's last one are far larger."""
 
 
 class Sorter(Closing):
     """Sorts rows as Python sorts pairs. Its methods raise StorageError."""
 
-    def __init__(self, scratch: Path) -> None:
+    def __init__(self, scratch: Path, layers: Layer | None = None) -> None:
         """``scratch`` is an existing directory for the temporary files."""
         self._scratch = scratch
+        self._layers = layers
         self._unsorted: list[RowBatch] = []
         self._unsorted_bytes = 0
         self._runs: list[_Run] = []
@@ -86,15 +90,20 @@ class Sorter(Closing):
             self._runs = [run for run in self._runs if run not in newest]
 
     def _new_run(self, bytes_max: int, level: int) -> _Run:
-        self._runs.append(_Run(self._scratch, bytes_max, level))
+        self._runs.append(_Run(self._scratch, self._layers, bytes_max, level))
         return self._runs[-1]
 
 
 class _Run:
     """Sorted batches in a file, stored backward so that reading can truncate it."""
 
-    def __init__(self, scratch: Path, bytes_max: int, level: int) -> None:
+    def __init__(
+        self, scratch: Path, layers: Layer | None, bytes_max: int, level: int
+    ) -> None:
         self.bytes_max = bytes_max
+        self._layers = layers
+        self._end = bytes_max if layers is None else _ENCODED_GROWTH_MAX * bytes_max
+        """The position behind the first batch. Space that is not used stays a hole."""
         self.level = level
         """The number of merges that the rows have been through."""
         self._scratch = scratch
@@ -104,10 +113,13 @@ class _Run:
             self._file = TemporaryFile(dir=scratch)  # noqa: SIM115 - see close
 
     def write(self, batches: Iterable[RowBatch]) -> None:
-        position = self.bytes_max
+        position = self._end
         for rows in batches:
             keys, values = rows.keys, rows.values
             buffers = [keys.offsets, keys.data, values.offsets, values.data]
+            if self._layers is not None:
+                place = b"run %d" % len(self._batches)
+                buffers[-1] = self._layers.encode(bytes(values.data), place)
             sizes = list(map(len, buffers))
             position -= sum(sizes)
             self._batches.append((position, sizes, reduce(extend, buffers, 0)))
@@ -118,8 +130,8 @@ class _Run:
 
     def read(self) -> Iterator[RowBatch]:
         """Yield the batches, and close the file."""
-        end = self.bytes_max
-        for position, sizes, crc in self._batches:
+        end = self._end
+        for number, (position, sizes, crc) in enumerate(self._batches):
             with self._storage_errors():
                 self._file.seek(position)
                 buffers = [self._file.read(size) for size in sizes]
@@ -130,6 +142,8 @@ class _Run:
                 raise StorageError(
                     f"a temporary file in {self._scratch} was damaged; check the disk"
                 )
+            if self._layers is not None:
+                buffers[-1] = self._layers.decode(buffers[-1], b"run %d" % number)
             yield RowBatch(Column(*buffers[:2]), Column(*buffers[2:]))
         self.close()
 

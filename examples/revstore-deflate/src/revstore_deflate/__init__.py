@@ -1,0 +1,1 @@
+"""A revstore write-ahead log that uses SQLite."""

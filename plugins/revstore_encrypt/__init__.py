@@ -1,0 +1,1 @@
+"""The "encrypt" layer, which encrypts a store's values at rest."""
