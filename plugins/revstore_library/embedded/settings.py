@@ -184,6 +184,8 @@ def make_settings(
     if source:
         # The file may have options for all of these layers.
         in_use = [*(each.name for each in layers), *old_layers]
+        if not in_use and (layer or source.layers):
+            in_use = [NO_LAYER]
         fields |= source.settings({**names, "layer": ",".join(in_use)})
     fields |= {"layers": layers, "old_layer_options": old_layers}
     if source and converts and stored["backend"]:

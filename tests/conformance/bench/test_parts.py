@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+import revstore
 from revstore.cli.main import main
 from revstore.errors import UsageError
 from revstore_bench.comparisons import WorkloadBenchmark
@@ -23,9 +24,11 @@ from revstore_bench.subjects import (
     parse_subjects,
 )
 from revstore_bench.workload import Workload
+from revstore_member.replica.startup.manifest import layer_names, read_manifest
 from tests.support.bench import TINY_BUDGET, run
 from tests.support.plugins.distributions import site
 from tests.support.repository import REPOSITORY
+from tests.support.stores.layers import write_keys
 
 __all__ = ["site"]
 
@@ -53,6 +56,21 @@ def test_every_combination_takes_part():
     assert {subject.durability for subject in subjects} == {RELAXED}
     raw, _ = parse_subjects(["raw-file", "lmdb"], EMBEDDED, {"wal": ["segment"]})
     assert (raw.name, raw.parts) == ("raw-file", {})
+
+
+def test_layers_combine_with_each_backend(tmp_path):
+    """Servers and embedded stores get the same layers, whose paths stay out of the name."""
+    keys = write_keys(tmp_path / "keys", 1)
+    choices = ["none", f"encrypt:key-file={keys}"]
+    raw, plain, encrypted = parse_subjects(["raw-file", "lmdb"], EMBEDDED, {}, choices)
+    names = [raw.name, plain.name, encrypted.name]
+    assert names == ["raw-file", "lmdb", "lmdb + encrypt"]
+    flags = {"--layer=encrypt", f"--set=layer.encrypt.key-file={keys}"}
+    assert set(encrypted.flags()) - set(plain.flags()) == flags
+    revstore.open(tmp_path / "data", **encrypted.arguments()).close()
+    assert layer_names(read_manifest(tmp_path / "data")) == ["encrypt"]
+    with pytest.raises(UsageError, match="--layer encrypt:OPTION=VALUE"):
+        parse_subjects(["lmdb"], EMBEDDED, {}, ["encrypt"])
 
 
 def test_secret_stays_out_of_the_name():

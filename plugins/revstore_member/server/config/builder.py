@@ -15,6 +15,7 @@ from revstore.plugin.kinds import KINDS, NO_LAYER, OPTIONAL_KINDS, Kind
 from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, PluginOption
+from revstore.plugin.sources import BUILTIN
 from revstore_member.server.config import unsupported
 from revstore_member.server.config.flags import suggest_flag
 from revstore_member.server.config.formats import Format, format_value, parse_value
@@ -303,7 +304,22 @@ class ConfigBuilder:
                     self.report_unused_option(message)
                 else:
                     self._ignore_option(name, value, message)
+                self._check_forgotten_layer(given_kind, plugin, origin)
         return options
+
+    def _check_forgotten_layer(self, kind: str, plugin: str, origin: str) -> None:
+        """A key without its layer would give a plain store that passes for encrypted."""
+        is_layer = (kind or BUILTIN.get(plugin, ("",))[0]) == "layer"
+        if not is_layer or self["layer"]:
+            return
+        message = (
+            f"{origin}: layer {plugin!r} has options, but is not enabled; set layer to "
+            f"{plugin}, or to {NO_LAYER}"
+        )
+        if self.is_set("layer"):
+            self.problems.append(message)
+        else:  # A caller that has not read the directory may yet find the layer there.
+            self.warn_unsafe(message)
 
     def _ignore_option(self, name: str, value: Any, message: str) -> None:
         """A server's setting at the end of a TOML file is in the last plugin's table."""

@@ -235,6 +235,19 @@ def test_server_keeps_the_directorys_layers(path, tmp_path, layer, kept):
     )
 
 
+def test_key_without_its_layer_is_refused(path, tmp_path):
+    """The store would be plain, though its owner has given it a key."""
+    (config := tmp_path / "revstore.toml").write_text('[layer.encrypt]\nkey_file = "k"')
+    with pytest.raises(ConfigError, match="has options, but is not enabled"):
+        open_store(path, config=config)
+    converts = {"convert-backend": "true", "set": ["encrypt.key-file=k"]}
+    for flags in ({"config": f"{config}"}, converts):
+        flags |= {"data-dir": f"{path}"}
+        assert "is not enabled" in load_config(flags, {}).unsafe[0]
+        assert not load_config(flags | {"layer": "none"}, {}).unsafe
+    assert load_config({}, {"REVSTORE_LAYERS": "encrypt"}).unsafe
+
+
 def test_copied_directory_opens_with_the_key(path, tmp_path):
     expected = create(path)
     copy = shutil.copytree(path, tmp_path / "copy")
