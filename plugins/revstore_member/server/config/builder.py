@@ -302,6 +302,8 @@ class ConfigBuilder:
                 )
                 if isinstance(value, OptionText):
                     self.report_unused_option(message)
+                elif (given_kind, field) == ("layer", "key_file"):
+                    self.warnings.append(message)  # It is not the server's key-file.
                 else:
                     self._ignore_option(name, value, message)
                 self._check_forgotten_layer(given_kind, plugin, origin)
