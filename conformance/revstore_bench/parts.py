@@ -14,6 +14,7 @@ from typing import Any
 import click
 import msgspec
 
+from revstore.cli.plugin_options import GivenOptions
 from revstore.errors import ConfigError, UsageError
 from revstore.interfaces.external_log import TemporaryService
 from revstore.interfaces.transport import TransportCapabilities
@@ -108,20 +109,18 @@ def parse_part(role: str, text: str, members: int) -> Part:
     return part
 
 
-def parse_layers(text: str) -> tuple[Part, ...]:
+def parse_layers(text: str, given: GivenOptions | None) -> tuple[Part, ...]:
     """Parse ``none``, or layers joined by ``+``, and check that they can be used."""
     if text == NO_LAYER:
         return ()
-    layers = tuple(Part(LAYER, *split_options(each)) for each in text.split("+"))
-    if len({layer.name for layer in layers}) < len(layers):
-        raise UsageError("--layer names a plugin twice")
-    for layer in layers:
-        try:
-            PluginManager().make_layer(layer.name, layer.typed_options)
-        except ConfigError as exc:
-            hint = f"here, write --layer {layer.name}:OPTION=VALUE"
-            raise UsageError(f"{exc}; {hint}") from exc
-    return layers
+    layers: dict[str, Part] = {}
+    for name, own in map(split_options, text.split("+")):
+        if name in layers:
+            raise UsageError(f"--layer names {name!r} twice")
+        options = given.texts_of(LAYER, name) if given else {}
+        layers[name] = Part(LAYER, name, options | own)
+        PluginManager().make_layer(name, layers[name].typed_options)
+    return tuple(layers.values())
 
 
 def find_problem(part: Part, members: int) -> str:

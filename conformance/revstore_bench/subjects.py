@@ -261,10 +261,10 @@ def _with_parts(
 
 
 def _with_layers(
-    subjects: Sequence[Subject], texts: Sequence[str]
+    subjects: Sequence[Subject], texts: Sequence[str], given: GivenOptions | None
 ) -> Iterator[Subject]:
     """Combine each subject with each choice of layers."""
-    choices = list(map(parse_layers, texts))
+    choices = [parse_layers(text, given) for text in texts]
     for subject in subjects:
         if not choices or subject.backend in (*RAW, ETCD):
             yield subject
@@ -296,7 +296,7 @@ def parse_subjects(
     subjects: list[Subject] = []
     public_names: list[str] = []
     combined = list(_with_parts(list(map(parse_subject, names)), parts or {}, level))
-    for subject in _with_layers(combined, layers):
+    for subject in _with_layers(combined, layers, given):
         public_names.append(name := subject.name)
         if copies := public_names.count(name) - 1:
             # Comparing a subject with itself reveals the noise level.

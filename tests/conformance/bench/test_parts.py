@@ -9,7 +9,8 @@ import pytest
 
 import revstore
 from revstore.cli.main import main
-from revstore.errors import UsageError
+from revstore.cli.plugin_options import GivenOptions
+from revstore.errors import ConfigError, UsageError
 from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.engines import RawFile
 from revstore_bench.parts import Part, log_service, split_options
@@ -62,15 +63,20 @@ def test_layers_combine_with_each_backend(tmp_path):
     """Servers and embedded stores get the same layers, whose paths stay out of the name."""
     keys = write_keys(tmp_path / "keys", 1)
     choices = ["none", f"encrypt:key-file={keys}"]
-    raw, plain, encrypted = parse_subjects(["raw-file", "lmdb"], EMBEDDED, {}, choices)
+    raw, plain, encrypted = parse_subjects(
+        ["raw-file", "lmdb"], EMBEDDED, layers=choices
+    )
     names = [raw.name, plain.name, encrypted.name]
     assert names == ["raw-file", "lmdb", "lmdb + encrypt"]
     flags = {"--layer=encrypt", f"--set=layer.encrypt.key-file={keys}"}
     assert set(encrypted.flags()) - set(plain.flags()) == flags
     revstore.open(tmp_path / "data", **encrypted.arguments()).close()
     assert layer_names(read_manifest(tmp_path / "data")) == ["encrypt"]
-    with pytest.raises(UsageError, match="--layer encrypt:OPTION=VALUE"):
-        parse_subjects(["lmdb"], EMBEDDED, {}, ["encrypt"])
+    given = GivenOptions([f"encrypt.key-file={keys}"], environ={})
+    (same,) = parse_subjects(["lmdb"], EMBEDDED, given=given, layers=["encrypt"])
+    assert same.layers[0].options == {"key_file": f"{keys}"}
+    with pytest.raises(ConfigError, match="needs its key"):
+        parse_subjects(["lmdb"], EMBEDDED, layers=["encrypt"])
 
 
 def test_secret_stays_out_of_the_name():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
@@ -16,7 +15,7 @@ from revstore.common.url_secrets import split_url
 from revstore.errors import ConfigError
 from revstore.plugin.listeners import find_restorer
 from revstore.plugin.manager import PluginManager
-from revstore.plugin.options import OPTION_PREFIX
+from revstore.plugin.options import as_text, option_variable
 from revstore_commands.offline import versions
 from revstore_commands.offline.commands.source import (
     Flags,
@@ -83,9 +82,7 @@ def copy_variables(source: str, flags: Flags) -> dict[str, str]:
     if split_url(source) is not None or not _has_layers(path := absolute_path(source)):
         return {}
     return {
-        f"{OPTION_PREFIX}{layer.name}_{name}".upper().replace("-", "_"): (
-            value if isinstance(value, str) else json.dumps(value)
-        )
+        option_variable(layer.name, name): as_text(value)
         for layer in member_settings(source_config(path, flags)).layers
         for name, value in layer.options.items()
     }

@@ -245,6 +245,8 @@ def test_key_without_its_layer_is_refused(path, tmp_path):
         flags |= {"data-dir": f"{path}"}
         assert "is not enabled" in load_config(flags, {}).unsafe[0]
         assert not load_config(flags | {"layer": "none"}, {}).unsafe
+    environ = {"REVSTORE_SET_ENCRYPT_KEY_FILE": "k"}
+    assert load_config({"convert-backend": "true"}, environ).unsafe
     assert load_config({}, {"REVSTORE_LAYERS": "encrypt"}).unsafe
 
 
