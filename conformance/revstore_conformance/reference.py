@@ -22,6 +22,7 @@ from revstore.interfaces import (
     layer,
     listener,
     peers,
+    policy,
     transport,
     wal,
 )
@@ -41,6 +42,7 @@ _SECTIONS = {
     "Listener": (listener, ["Listener"]),
     "Changes": (changes, ["ChangeListener"]),
     "Layer": (layer, ["Layer"]),
+    "Policy": (policy, ["Policy", "StoreReader"]),
 }
 
 _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)

@@ -47,12 +47,13 @@ NAMES: dict[str, dict[str, str]] = {
         """,
         "revstore_features.clients.reports": """
             CONNECTIONS_MAX COUNTING_MAX_S DISCONNECT_PATH LIST_PATH ConnectionRow
-            ConnectionTable Disconnect ListConnections MemberConnections QuotaReport
+            ConnectionTable Disconnect ListConnections MemberConnections
         """,
         "revstore_features.clients.roles": """
             LIMIT_MAX REQUESTS WATCHERS LimitRole LimitsByName effective_limits
             limit_roles
         """,
+        "revstore_member.replica.policies.quota_report": "QUOTAS_PATH QuotaReport",
         "revstore_member.replica.policies.quota_roles": """
             BYTES KEYS QUOTA_MAX QuotaRole QuotasByPrefix effective_quotas quota_roles
         """,

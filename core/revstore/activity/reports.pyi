@@ -26,7 +26,6 @@ from revstore_features.clients.reports import (
     Disconnect,
     ListConnections,
     MemberConnections,
-    QuotaReport,
 )
 from revstore_features.clients.roles import (
     LIMIT_MAX,
@@ -37,6 +36,7 @@ from revstore_features.clients.roles import (
     effective_limits,
     limit_roles,
 )
+from revstore_member.replica.policies.quota_report import QUOTAS_PATH, QuotaReport
 from revstore_member.replica.policies.quota_roles import (
     BYTES,
     KEYS,
@@ -59,6 +59,7 @@ __all__ = [
     "LIMIT_MAX",
     "LIST_PATH",
     "POLL_PATH",
+    "QUOTAS_PATH",
     "QUOTA_MAX",
     "REQUESTS",
     "ROWS_MAX",

@@ -14,6 +14,7 @@ EXAMPLES = {
     "wal": "sqlitelog",
     "transport": "aiotcp",
     "consensus": "single",
+    "policy": "validjson",
     "external-log": "sharedfile",
     "authenticator": "ldapauth",
     "listener": "sqlitefeed",

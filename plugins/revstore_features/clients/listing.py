@@ -25,8 +25,6 @@ from revstore_features.clients.reports import (
     ListConnections,
     ListedMember,
     MemberConnections,
-    PrefixUsage,
-    QuotaReport,
 )
 from revstore_member.api.lease import KeepAliveHandler
 from revstore_member.replica.replica import Replica
@@ -86,18 +84,7 @@ class Listing:
         report = MemberConnections(member_id=f"{replica.member_id:x}", members=members)
         yield from _visit(self._rows.values(), partial(self._publish, report))
         report.keep_heaviest(self._request.limit)
-        if self._request.quotas:
-            report.quotas = self._report_quotas()
         return report
-
-    def _report_quotas(self) -> QuotaReport:
-        policies = self._replica.policies
-        totals = policies.meter.totals if policies else {}
-        return QuotaReport(
-            revision=policies.meter.revision if policies else 0,
-            prefixes=[PrefixUsage(p, s.keys, s.bytes) for p, s in totals.items()],
-            compacts_when_full=self._replica.consent.is_unanimous(),
-        )
 
     def _add_connection(self, connection: ClientConnection) -> None:
         self._row(connection.peer(), connection.metadata()).age_s = connection.age_s()

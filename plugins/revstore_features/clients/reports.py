@@ -25,8 +25,6 @@ class ListConnections(msgspec.Struct, frozen=True, kw_only=True):
     limit: Annotated[int, Meta(ge=0, le=CONNECTIONS_MAX)] = CONNECTIONS_MAX
     address: str = ""
     """If it is not empty, other connections are left out."""
-    quotas: bool = False
-    """True asks for a ``QuotaReport`` too."""
 
 
 class Disconnect(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,27 +87,8 @@ class ListedMember(msgspec.Struct, frozen=True):
     client_urls: tuple[str, ...]
 
 
-class PrefixUsage(msgspec.Struct, frozen=True):
-    """The keys under a prefix, and their bytes with those of their values."""
-
-    prefix: bytes
-    keys: int
-    size_bytes: int
-
-
-class QuotaReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Confirms that a member enforces the quotas for prefixes."""
-
-    revision: int = 0
-    prefixes: list[PrefixUsage] = []
-    """Those that it is still counting are left out."""
-    compacts_when_full: bool = False
-    """True if all members discard history rather than refuse writes."""
-
-
 class MemberConnections(ConnectionTable, kw_only=True):
     """The response to ``ListConnections``."""
 
     member_id: str = ""
     members: list[ListedMember] = []
-    quotas: QuotaReport | None = None

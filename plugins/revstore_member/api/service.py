@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from revstore.common.histogram import Durations
 from revstore.errors import PluginError
-from revstore.interfaces.transport import Method
+from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore_member.api import (
     auth,
     cluster,
@@ -25,6 +26,8 @@ from revstore_member.replica.replica import Replica
 from revstore_member.state.auth.hash_queue import RunHash
 
 SERVICES = (lease, cluster, maintenance, grpc_health)
+QUOTAS_PATH = "/revstore.Quotas/Report"
+"""As in ``policies.quota_report``, which a start does not load."""
 
 
 class Services(dict[str, Method]):
@@ -102,7 +105,15 @@ def build_table(
     if reflect:
         table.add(reflection.methods(list(table)))
     # Reflection does not list these, because they need no protobuf descriptor.
+    report = partial(_report_quotas, replica)
+    table.add([Method(QUOTAS_PATH, MethodKind.UNARY, report)], serves_learners=True)
     for component in replica.components:
         table.add(component.methods(), serves_learners=True)
     replica.events.interceptors_changed.add(table.update_interceptors)
     return table
+
+
+def _report_quotas(replica: Replica, call: Call, message: bytes) -> None:
+    from revstore_member.api import quota_usage  # Most members never need it.
+
+    quota_usage.serve(replica, call)

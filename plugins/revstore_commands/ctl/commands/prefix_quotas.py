@@ -7,33 +7,21 @@ from typing import Any
 
 from revstore.activity.reports import BYTES, KEYS, QuotaReport, QuotasByPrefix
 from revstore.cli import output
-from revstore.errors import RevstoreError
 from revstore.interfaces.plugin_tools import escape, format_decimal_size
 from revstore_commands.ctl.commands.session import Session
-from revstore_commands.ctl.queries.connections import ask_about_quotas
+from revstore_commands.ctl.queries.quotas import ask_about_quotas
 
 HEADER = ("PREFIX", "BYTES", "KEYS")
 USAGE_HEADER = ("USED BYTES", "USED KEYS")
 
 
 async def confirm_quotas(session: Session) -> QuotaReport | None:
-    """Warn of each way around the quotas, and return the most recent report."""
-    try:
-        reports, states = await ask_about_quotas(session.client)
-    except RevstoreError as error:
-        output.warn(f"quotas are stored, but no member has confirmed them: {error}")
-        return None
+    """Warn of each member that may not enforce them, and return the fullest report."""
+    reports, states = await ask_about_quotas(session.client)
     for state in states:
         if state.error:
             output.warn(f"{state.name} has not confirmed the quotas: {state.error}")
-    for name, report in reports.items():
-        if report is None:
-            output.warn(
-                f"{name} does not enforce quotas: it is an older revstore; upgrade it, "
-                "or keep the tenants' clients away from it"
-            )
-    found = filter(None, reports.values())
-    return max(found, key=lambda report: report.revision, default=None)
+    return max(reports, key=lambda report: len(report.prefixes), default=None)
 
 
 def warn_of_history(report: QuotaReport | None) -> None:

@@ -19,7 +19,6 @@ from revstore.activity.reports import (
     Disconnect,
     ListConnections,
     MemberConnections,
-    QuotaReport,
 )
 from revstore.client import AsyncClient
 from revstore.client.raw import Method, RetryPolicy
@@ -72,16 +71,6 @@ async def find_members(client: AsyncClient) -> list[MemberState]:
     """Return the members. One with an error may not be enforcing any limit."""
     async with _members(client, ListConnections(limit=0), cluster=True) as members:
         return members.outcomes()[1]
-
-
-async def ask_about_quotas(
-    client: AsyncClient,
-) -> tuple[dict[str, QuotaReport | None], list[MemberState]]:
-    """Return the reports by member name, with None for a member that has no quotas."""
-    request = ListConnections(limit=0, quotas=True)
-    async with _members(client, request, cluster=True) as members:
-        reports, states = members.outcomes()
-        return {name: report.quotas for name, report in reports.items()}, states
 
 
 async def disconnect(

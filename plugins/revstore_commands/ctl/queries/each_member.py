@@ -13,7 +13,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from revstore.activity.reports import MemberConnections, MemberReport
+from revstore.activity.reports import MemberConnections, MemberReport, QuotaReport
 from revstore.client import AsyncClient, Member
 from revstore.client.raw import (
     Caller,
@@ -26,7 +26,7 @@ from revstore.errors import ApiError, Code, RevstoreError, Unavailable
 from revstore.interfaces.plugin_tools import escape
 
 T = TypeVar("T")
-R = TypeVar("R", bound=MemberReport | MemberConnections)
+R = TypeVar("R", bound=MemberReport | MemberConnections | QuotaReport)
 
 
 class ActivityUnsupported(RevstoreError):  # noqa: N818 - like Unavailable

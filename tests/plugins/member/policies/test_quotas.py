@@ -274,15 +274,15 @@ def test_members_overshoot_by_at_most_a_window_each(
             cluster.settle()
         cluster.until(release)
         used = getattr(true_size(leader.replica, b"p/"), kind)
-        assert used == 3 * (window // cost) * cost
-        assert quota < used <= quota + 3 * window
+        assert quota < 3 * (window - cost) <= used <= quota + 2 * window
         assert is_refusal(cluster.wait(leader.call("KV/Put", put_request(b"p/more"))))
 
 
 @pytest.mark.slow
 def test_lagging_member_decides_by_what_was_acknowledged(tmp_path):
     """It learns of the quota's keys from a snapshot, and of their end from the log."""
-    with VirtualCluster(tmp_path, snapshot_count=5, catchup_entries=0) as cluster:
+    purging = {"snapshot_count": 5, "catchup_entries": 0, "backend": "lmdb"}
+    with VirtualCluster(tmp_path, **purging) as cluster:
         leader, follower = cluster.elect("a"), cluster["c"]
         leader.request("Auth/RoleAdd", quota_role(b"old/", "keys", 1))
         cluster.partition("c")

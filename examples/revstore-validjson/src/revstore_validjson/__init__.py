@@ -1,0 +1,1 @@
+"""A revstore policy that checks values against a JSON schema."""
