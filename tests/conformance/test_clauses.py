@@ -24,7 +24,9 @@ from tests.support.manual import page, section
 PAGE = "reference/conformance.md"
 
 
-@pytest.mark.parametrize("kind", [*KINDS, "policy", "authenticator", "layer", "listener"])
+@pytest.mark.parametrize(
+    "kind", [*KINDS, "policy", "authenticator", "layer", "listener"]
+)
 def test_clauses_have_checks_and_causes(kind: str) -> None:
     """Every clause has at least one check and a documented common cause of failure."""
     suite = load_suite(kind)
@@ -34,7 +36,9 @@ def test_clauses_have_checks_and_causes(kind: str) -> None:
     )
 
 
-@pytest.mark.parametrize("kind", [*KINDS, "policy", "authenticator", "layer", "listener"])
+@pytest.mark.parametrize(
+    "kind", [*KINDS, "policy", "authenticator", "layer", "listener"]
+)
 def test_all_checks_are_run(kind: str) -> None:
     """Every ``check_`` function is in the suite once and states its requirement."""
     package, checks = (
