@@ -237,8 +237,8 @@ class Machine(ABC):
         self.schedule(run, (finish_s - loop.now) * rate)
 
     def call_from_thread(self, work: Callable[[], None]) -> None:
-        """A simulated member has no policies, whose threads would call this."""
-        raise NotImplementedError
+        """Simulated threads run on the loop."""
+        self.schedule(work)
 
     def run_in_reader(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]

@@ -32,6 +32,7 @@ FAULTS = {
 
 @pytest.mark.parametrize("name", FAULTS)
 def test_fault_is_found(name, tmp_path, monkeypatch):
+    """The expected check fails, and names the clause."""
     monkeypatch.setattr(verdicts, "TIMEOUT_S", 0.005)
     check, clause = FAULTS[name]
     subject = Subject(kind="policy", module=FAULTY, name=name)
@@ -42,6 +43,7 @@ def test_fault_is_found(name, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("name", ["NoEmptyValues", "validjson", "quotas"])
 def test_correct_policy_passes(name, tmp_path):
+    """Every check passes."""
     if name == "validjson":
         subject = Subject(kind="policy", module="revstore_validjson.plugin", name=name)
     else:
@@ -57,6 +59,7 @@ def test_correct_policy_passes(name, tmp_path):
 
 
 def test_template_applies_its_schema_and_quotes_no_value(tmp_path):
+    """The reason names the place and the rule."""
     file = tmp_path / "schema.json"
     file.write_text(json.dumps({"properties": {"port": {"type": "integer"}}}))
     policy = make(Options(schema=str(file)))
@@ -71,6 +74,7 @@ def test_template_applies_its_schema_and_quotes_no_value(tmp_path):
 
 @pytest.mark.parametrize("text", [None, "{", "[]", '{"type": 1}'])
 def test_template_rejects_an_unusable_schema(tmp_path, text):
+    """A member does not start with it."""
     file = tmp_path / "schema.json"
     if text:
         file.write_text(text)

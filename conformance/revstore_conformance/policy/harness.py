@@ -97,7 +97,7 @@ class PolicyHarness(PluginUnderTest):
 def ask(policy: Policy, write: WriteRequest) -> str | None:
     """Return the reason for a refusal, or None if the write is accepted."""
     try:
-        result: object = policy.check(write, EmptyStore(policy, write))  # type: ignore[func-returns-value] # a faulty one does
+        result: object = policy.check(write, EmptyStore(policy, write))
     except Refusal as refusal:
         return str(refusal)
     except Exception as error:

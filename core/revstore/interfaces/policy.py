@@ -89,19 +89,27 @@ class StoreReader(ABC):
 
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
-        """Return a key's value, or None if it does not exist."""
+        """Return a key's value, or None if it does not exist.
+
+        Raises: ApiError, if the member cannot read now.
+        """
 
     @abstractmethod
     def items(
         self, prefix: bytes, limit: int, start: bytes = b""
     ) -> list[tuple[bytes, bytes]]:
-        """Return the first keys with a prefix from ``start`` on, with their values."""
+        """Return the first keys with a prefix from ``start`` on, with their values.
+
+        Raises: ApiError, if the member cannot read now.
+        """
 
     @abstractmethod
     def added(self) -> Mapping[bytes, PrefixSize]:
         """Return the most that the write adds to each of ``prefixes`` that it puts into.
 
-        What it deletes or shrinks is not subtracted. Needs ``Policy.measures``.
+        What it deletes or shrinks is not subtracted.
+
+        Raises: TypeError, without ``Policy.measures``.
         """
 
     @abstractmethod
@@ -109,8 +117,9 @@ class StoreReader(ABC):
         """Return the most that one of ``prefixes`` holds once the write is applied.
 
         That includes the writes that this member has in flight. While the member is
-        still counting the prefix, it checks the write again later. Needs
-        ``Policy.measures``.
+        still counting the prefix, it checks the write again later.
+
+        Raises: TypeError, without ``Policy.measures``; ValueError for another prefix.
         """
 
 

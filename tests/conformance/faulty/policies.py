@@ -1,6 +1,6 @@
 """Policies that each break one clause."""
 
-import time
+from threading import Event
 
 from revstore.hookspecs import PolicyPlugin
 from revstore.interfaces.policy import Policy, Refusal
@@ -46,7 +46,7 @@ class GivesNoReason(NoEmptyValues):
 class SlowWhenWide(NoEmptyValues):
     def check(self, write, store):
         if len(write.puts) > 100:
-            time.sleep(2 * verdicts.TIMEOUT_S)
+            Event().wait(2 * verdicts.TIMEOUT_S)
 
 
 class CountsWrites(NoEmptyValues):

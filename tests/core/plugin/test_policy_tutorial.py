@@ -41,15 +41,18 @@ def plugin(tmp_path, monkeypatch):
 
 
 def test_doctor_and_the_suite_accept_the_plugin():
+    """The doctor's output is as on the page."""
     assert run_command(REVSTORE, *typed("plugins doctor")) in PAGE
     run_command(REVSTORE, *typed("conformance run"))
 
 
 def test_program_prints_the_refusal():
+    """Its output is as on the page."""
     assert f"```text\n{run_command(sys.executable, '-c', PROGRAM)}```" in PAGE
 
 
-def test_server_enforces_it_only_if_it_is_named(tmp_path):
+def test_server_enforces_it(tmp_path):
+    """The policy runs in a server that has the page's flags."""
     _, _, name, _, setting = typed("serve")
     with (
         start_server(
@@ -59,6 +62,9 @@ def test_server_enforces_it_only_if_it_is_named(tmp_path):
         pytest.raises(RefusedError, match="only root"),
     ):
         client.delete(prefix="/")
-    with revstore.open(tmp_path / "b") as store:
-        store.put("/config/a", "")
-        assert store.delete(prefix="/").deleted == 1
+
+
+def test_installing_does_not_enable_it():
+    """Without the keyword, the same program is refused nothing."""
+    program = re.sub(r", policy=.*}}", "", PROGRAM)
+    assert run_command(sys.executable, "-c", program) == ""

@@ -104,7 +104,9 @@ class Checker:
 
         An endless loop would otherwise compete with the member for the GIL forever.
         """
-        with suppress(ImportError, AttributeError):  # A build may lack this interface.
+        with suppress(
+            ImportError, OSError, AttributeError
+        ):  # A build may lack this interface.
             import ctypes
 
             interrupt = ctypes.pythonapi.PyThreadState_SetAsyncExc

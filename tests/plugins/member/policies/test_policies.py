@@ -29,6 +29,7 @@ def refuse_bad(write, store):
 
 
 def test_member_without_policies_has_nothing_to_ask(start):
+    """Neither another role nor a write builds the part."""
     member = start()
     member.ok("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="reader"))
     assert member.takes(b"k")
@@ -36,6 +37,7 @@ def test_member_without_policies_has_nothing_to_ask(start):
 
 
 def test_refusal_has_its_reason_and_stays_out_of_the_log(start):
+    """The error names the policy, and the next write is judged by itself."""
     member = start({"mine": Rule(refuse_bad)})
     index = member.replica.wal.last_index()
     (error,) = member.finish(member.begin_put(b"k", b"bad"))
@@ -45,6 +47,8 @@ def test_refusal_has_its_reason_and_stays_out_of_the_log(start):
 
 
 def test_reason_is_short_printable_text(start):
+    """It has to fit into a header."""
+
     def quote(write, store):
         raise Refusal("a\r\n\udcff" + "x" * 100_000)
 
@@ -74,6 +78,7 @@ def test_policy_sees_the_user_and_every_branch(start):
 
 
 def test_touches_agrees_with_the_keys_in_a_range():
+    """All ranges and prefixes over a small alphabet are tried."""
     texts = [bytes([a, b][:n]) for a in b"\0a\xff" for b in b"\0a\xff" for n in (1, 2)]
     keys = [*texts, *(text + b"\0" for text in texts)]
     for key in texts:
@@ -87,6 +92,7 @@ def test_touches_agrees_with_the_keys_in_a_range():
 
 
 def test_kept_value_and_lease_are_shown(start):
+    """A policy sees what the key will have."""
     rule = Rule()
     member = start({"mine": rule})
     member.grant(7)
@@ -101,6 +107,7 @@ def test_kept_value_and_lease_are_shown(start):
 
 @pytest.mark.parametrize("path", ["KV/Put", "KV/Txn"])
 def test_each_write_of_a_group_gets_its_own_verdict(start, path):
+    """Calls that arrive together, and that a kernel decodes, are checked too."""
     member = start({"mine": Rule(refuse_bad, [b"p"])})
     pairs = [(b"p1", b"good"), (b"p2", b"bad"), (b"q", b"bad")]
     requests = [txn(put(*pair)) for pair in pairs]
@@ -112,6 +119,7 @@ def test_each_write_of_a_group_gets_its_own_verdict(start, path):
 
 
 def test_policies_are_asked_in_order_until_one_refuses(start):
+    """Each is closed once."""
     first, second = Rule(refuse_bad), Rule(refuse)
     member = start({"first": first, "second": second})
     outcomes = member.finish(member.begin_put(b"k", b"bad"), member.begin_put(b"k"))
@@ -124,6 +132,7 @@ def test_policies_are_asked_in_order_until_one_refuses(start):
 
 
 def test_locks_and_elections_are_asked_about_but_their_ends_are_not(start):
+    """``Unlock`` is no way to delete other data, and maintenance is never shown."""
     rule = Rule()
     member = start({"mine": rule})
     lock, election = "/v3lockpb.Lock/", "/v3electionpb.Election/"
@@ -170,6 +179,7 @@ def test_locks_and_elections_are_asked_about_but_their_ends_are_not(start):
 
 
 def test_policy_reads_the_store(start):
+    """It can read outside its prefixes."""
     seen = []
 
     def read(write, store):
@@ -204,6 +214,7 @@ def fail_with(error):
     ],
 )
 def test_failing_policy_refuses_and_is_asked_again(start, decide):
+    """The client does not get the exception's text."""
     rule = Rule(decide)
     member = start({"mine": rule})
     (error,) = member.finish(member.begin_put(b"k"))
@@ -254,6 +265,7 @@ def test_hanging_policy_refuses_and_the_member_goes_on(start, monkeypatch):
 
 @pytest.mark.slow
 def test_endless_loop_is_interrupted(start):
+    """It would otherwise keep a processor busy for good."""
     entered, ended = Event(), Event()
 
     def spin(write, store):
@@ -270,6 +282,7 @@ def test_endless_loop_is_interrupted(start):
 
 
 def test_stopping_fails_the_writes_that_wait(start):
+    """That includes the one that is being checked."""
     released = Event()
     member = start({"mine": Rule(lambda write, store: released.wait() and None)})
     member.awaits_policies = False
@@ -285,6 +298,7 @@ def test_stopping_fails_the_writes_that_wait(start):
 
 @pytest.mark.parametrize("when_full", ["refuse", "compact"])
 def test_refused_write_costs_neither_an_alarm_nor_history(start, when_full):
+    """A write without room is tried on the policies first."""
     rule = Rule(refuse, [b"p/"])
     member = start({"mine": rule}, quota_bytes=1 << 20, when_full=when_full)
     for _ in range(3):
@@ -307,6 +321,7 @@ def test_refused_write_costs_neither_an_alarm_nor_history(start, when_full):
 
 @pytest.mark.parametrize("prefixes", [b"p/", "p/", ["p/"], None])
 def test_invalid_prefixes_stop_the_start(start, prefixes):
+    """Such a policy would cover nothing."""
     rule = Rule(prefixes=prefixes)
     with pytest.raises(
         PluginError, match="'mine': prefixes must be a sequence of bytes"

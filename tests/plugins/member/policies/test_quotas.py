@@ -26,6 +26,7 @@ NEVER = [rpc_pb2.Compare(key=b"absent", target="VERSION", version=1)]
 
 @pytest.mark.parametrize("prefix", [b"/a/", b"%2F", b"\xff\0 \n", "é=1/".encode()])
 def test_role_stores_any_prefix(prefix):
+    """Of two quotas of one kind, the lower holds."""
     quota = QuotaRole.of(prefix, "bytes", 10**12)
     assert quota.role.startswith(QUOTA_ROLES)
     assert quota_roles(["root", quota.role, quota.role.replace("=", "=-")]) == [quota]
@@ -34,6 +35,7 @@ def test_role_stores_any_prefix(prefix):
 
 
 def test_full_prefix_takes_what_does_not_grow_it(start):
+    """Overwrites, moves and deletions pass."""
     member = start()
     member.set_quota(b"p/", bytes=20, keys=2)
     assert member.takes(b"p/a", b"1234567")
@@ -52,6 +54,7 @@ def test_full_prefix_takes_what_does_not_grow_it(start):
 
 
 def test_prefix_above_a_lowered_quota_can_only_shrink(start):
+    """Lifting the quota takes effect at once."""
     member = start()
     assert member.takes_txn(put(b"p/a", bytes(100)), put(b"p/b", bytes(100)))
     member.set_quota(b"p/", bytes=10, keys=0)
@@ -66,6 +69,7 @@ def test_prefix_above_a_lowered_quota_can_only_shrink(start):
 
 
 def test_transaction_counts_by_its_larger_branch(start):
+    """Nested puts count too."""
     member = start()
     member.set_quota(b"p/", keys=2)
     three = [put(b"p/1"), put(b"p/2"), put(b"p/3")]
@@ -78,6 +82,7 @@ def test_transaction_counts_by_its_larger_branch(start):
 
 
 def test_nested_prefixes_both_hold(start):
+    """A key counts against each prefix that it has."""
     member = start()
     member.set_quota(b"p/", keys=3)
     member.set_quota(b"p/q/", keys=1)
@@ -88,6 +93,7 @@ def test_nested_prefixes_both_hold(start):
 
 
 def test_expiry_makes_room(start):
+    """No policy sees it, but the meter does."""
     member = start()
     member.set_quota(b"p/", keys=1)
     member.grant(1, ttl_s=2)
@@ -204,6 +210,7 @@ def test_count_goes_on_beside_writes(start):
 
 
 def test_write_does_not_wait_for_a_count_forever(start):
+    """The refusal says to try again."""
     member = start()
     member.set_quota(b"p/", keys=10)
     member.replica.policies.meter._chore.step = lambda: False

@@ -31,6 +31,7 @@ REFUSALS_MIN = 15
 
 
 def test_commands(tmp_path, cli):
+    """Quotas are set, listed, measured and lifted, and mistakes get advice."""
     with start_server("memory", tmp_path / "data") as server:
         ctl = cli.ctl(server.url)
         ctl.out("put /a/1 one")
@@ -189,6 +190,7 @@ def assert_reported_and_counted(cli, ours, other):
 
 @pytest.mark.long
 def test_member_of_the_previous_release_is_reported(tmp_path, cli):
+    """It stores the quota, and enforces nothing."""
     with Cluster(tmp_path, ["lmdb"] * 3) as cluster:
         ours, _, old = cluster.members.values()
         old.command = [*release(RELEASE, tmp_path / "release"), *old.command[1:]]
@@ -199,6 +201,7 @@ def test_member_of_the_previous_release_is_reported(tmp_path, cli):
 @needs_tools
 @pytest.mark.long
 def test_etcd_member_is_reported(tmp_path, cli):
+    """It stores the quota, and enforces nothing."""
     with MixedCluster(tmp_path, ("lmdb", "lmdb", "etcd")) as cluster:
         cluster.start()
         ours, _, etcd = cluster.members.values()

@@ -18,6 +18,7 @@ def refuse_bad(write, store):
 
 @pytest.mark.parametrize("shared", [False, True])
 def test_policy_covers_each_write_of_a_program(tmp_path, shared):
+    """A lock is released even while the policy refuses everything."""
     rule = Rule(refuse_bad)
     plugins = manager(mine=rule)
     with revstore.open(
@@ -41,6 +42,7 @@ def test_policy_covers_each_write_of_a_program(tmp_path, shared):
 
 
 def test_quota_holds_for_a_shared_store_and_after_a_restore(tmp_path, cli):
+    """The restored store counts the prefix again."""
     data, restored = tmp_path / "data", tmp_path / "restored"
     with revstore.open(data, shared="process") as store:
         store.put("p/a", "12")
