@@ -35,6 +35,7 @@ from tests.support.plugins.strict_engine import FlatEngine, ShortKeyEngine, Stri
 ABOUT_ROWS = re.compile(
     "edge_case|longest_key|^order_|every_pair|every_small|other_reads|any_order"
     "|snapshot_is|closed_(backend|snapshot)$|readers_during|rereads|returned|sorted"
+    "|multi_gets|limits_keep|keys_and_counts"
 )
 SUBJECT = Subject(kind="backend", module=strict_engine.__name__, name="", quick=True)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from revstore_bench.invocation import RecordedGroup
 from tests.benchmarks import (
+    base_class,
     growth,
     large,
     postgres,
@@ -13,7 +14,7 @@ from tests.benchmarks import (
     transports,
 )
 
-SUITES = growth, large, postgres, sharing, slow_volume, targets, transports
+SUITES = base_class, growth, large, postgres, sharing, slow_volume, targets, transports
 
 main = RecordedGroup(
     help="Measure revstore for its manual.",

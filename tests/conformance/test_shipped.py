@@ -40,6 +40,7 @@ VARIANTS: dict[str, dict[str, Any]] = {
 
 EXAMPLES = {
     "sqlite": "backend",
+    "plainlmdb": "backend",
     "sqlitelog": "wal",
     "sharedfile": "consensus",
     "aiotcp": "transport",

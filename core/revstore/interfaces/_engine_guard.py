@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import cast
+from typing import NoReturn, cast
 
 from revstore.common.damage import damaged
 from revstore.errors import RevstoreError, StorageError
@@ -36,10 +36,16 @@ class EngineGuard:
         """
         try:
             yield
-        except (RevstoreError, MemoryError, KeyboardInterrupt, SystemExit):
-            raise
         except BaseException as exc:  # Some drivers' errors are not an Exception.
-            cause = f"{type(exc).__name__}: {exc}"
-            if self._is_damage(cast(Exception, exc)):
-                raise damaged(self._directory, f"{damage or problem}: {cause}") from exc
-            raise StorageError(f"{self._directory} {problem}: {cause}") from exc
+            self.fail(exc, problem, damage)
+
+    def fail(self, exc: BaseException, problem: str, damage: str = "") -> NoReturn:
+        """Raise what ``translating`` would; for paths that cannot afford a ``with``."""
+        if isinstance(
+            exc, RevstoreError | MemoryError | KeyboardInterrupt | SystemExit
+        ):
+            raise exc
+        cause = f"{type(exc).__name__}: {exc}"
+        if self._is_damage(cast(Exception, exc)):
+            raise damaged(self._directory, f"{damage or problem}: {cause}") from exc
+        raise StorageError(f"{self._directory} {problem}: {cause}") from exc

@@ -10,15 +10,12 @@ adjacent and in the right place among all others, so a scan only has to sort tho
 from __future__ import annotations
 
 import sys
-from abc import ABC, abstractmethod
-from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing
+from collections.abc import Sequence
 from hashlib import sha256
-from itertools import groupby
 
-from revstore.common.gil import paced, pause_if_due
-from revstore.errors import CorruptionError
+from revstore.common.gil import paced
 from revstore.interfaces.backend import KeyspaceBatch, Pair
+from revstore.interfaces.backend_tools import survey
 
 KEY_LIMIT_MIN = 128
 
@@ -28,147 +25,67 @@ _LENGTH_BYTES = 4
 Bounds = tuple[bytes, bytes | None]
 
 
-class EngineView(ABC):
-    """An engine's snapshot or read transaction. It may return any bytes-like objects."""
-
-    @abstractmethod
-    def get(self, keyspace: str, key: bytes) -> bytes | None:
-        """Return a key's value, or None if it is absent. Raises: anything."""
-
-    @abstractmethod
-    def iterate(
-        self, keyspace: str, lo: bytes, hi: bytes | None, reverse: bool
-    ) -> Iterable[Pair]:
-        """Yield the rows with lo <= key < hi, in order and lazily. Raises: anything.
-
-        ``hi`` is above ``lo``, or None for no bound. The caller takes some rows on one
-        thread, and then calls the iterator's ``close``, if it has one.
-        """
-
-    @abstractmethod
-    def close(self) -> None:
-        """Release the view; called once. Raises: anything, which is logged."""
-
-
 class KeyLayout:
-    """Encodes the rows that an engine stores, and decodes those that it returns."""
+    """Encodes one keyspace's rows. A *full key* has its prefix, but is not shortened."""
 
-    def __init__(self, has_keyspaces: bool, key_bytes_max: int | None) -> None:
-        self._has_keyspaces = has_keyspaces
-        self._has_limit = key_bytes_max is not None
-        self._head_bytes = (key_bytes_max or sys.maxsize) - _HASH_BYTES
+    def __init__(
+        self, keyspace: str, has_keyspaces: bool, key_bytes_max: int | None
+    ) -> None:
+        self.prefix = b"" if has_keyspaces else keyspace.encode() + b"\0"
+        self.head_bytes = (key_bytes_max or sys.maxsize) - _HASH_BYTES
+        """A full key of up to this length is stored as it is, and so is its value."""
+        self._end = self.prefix[:-1] + b"\1" if self.prefix else None
 
-    def bounds(self, keyspace: str, lo: bytes, hi: bytes | None) -> Bounds:
-        """Return a range with its keyspace's prefix."""
-        prefix = self._prefix(keyspace)
-        if hi is not None:
-            return prefix + lo, prefix + hi
-        return prefix + lo, prefix[:-1] + b"\1" if prefix else None
+    def bounds(self, lo: bytes, hi: bytes | None) -> Bounds:
+        """Return a range of full keys."""
+        return self.prefix + lo, self._end if hi is None else self.prefix + hi
 
-    def encode_rows(self, keyspace: str, changes: KeyspaceBatch) -> KeyspaceBatch:
-        """Return the stored form of a keyspace's deletes and puts."""
-        prefix = self._prefix(keyspace)
+    def is_exact(self, lo: bytes, hi: bytes | None) -> bool:
+        """Return whether a range of full keys has the same bounds among stored keys."""
+        return len(lo) <= self.head_bytes and len(hi or b"") <= self.head_bytes
+
+    def covering(self, lo: bytes, hi: bytes | None) -> Bounds:
+        """Return a range of stored keys that has every row of a range of full keys."""
+        size = self.head_bytes
+        end = hi if hi is None or len(hi) <= size else hi[:size] + b"\xff" * _HASH_BYTES
+        return lo[:size], end
+
+    def encode_rows(self, changes: KeyspaceBatch) -> KeyspaceBatch:
+        """Return the stored form of the deletes and puts."""
         stored = KeyspaceBatch()
-        stored.deletes = [self._shorten(prefix + key) for key in paced(changes.deletes)]
-        stored.puts = [self._pack(prefix + k, v) for k, v in paced(changes.puts)]
+        stored.deletes = self.stored_keys(changes.deletes)
+        prefix = self.prefix
+        if len(prefix) + survey(changes.puts).key_bytes_max <= self.head_bytes:
+            stored.puts = [(prefix + k, v) for k, v in paced(changes.puts)]
+        else:
+            stored.puts = [self._pack(prefix + k, v) for k, v in paced(changes.puts)]
         return stored
 
-    def stored_keys(
-        self, view: EngineView, keyspace: str, ranges: list[Bounds]
-    ) -> Iterator[bytes]:
-        """Yield each stored key in some ranges once, even if they overlap."""
-        prefix = self._prefix(keyspace)
-        covered = b""
-        for lo, hi in sorted(ranges, key=lambda bounds: bounds[0]):
-            for key, _ in self.rows(view, keyspace, max(lo, covered), hi, False):
-                yield self._shorten(prefix + key)
-                pause_if_due()
-            if hi is None:
-                return
-            covered = max(covered, hi)
+    def stored_keys(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the stored form of keys that have no prefix yet."""
+        prefix = self.prefix
+        room = self.head_bytes - len(prefix)
+        return [
+            prefix + key if len(key) <= room else self.shorten(prefix + key)
+            for key in paced(keys)
+        ]
 
-    def get(self, view: EngineView, keyspace: str, key: bytes) -> bytes | None:
-        """Return a key's value, or None."""
-        key = self._prefix(keyspace) + key
-        value = view.get(keyspace, self._shorten(key))
-        if value is None:
-            return None
-        tail_bytes = len(key) - self._head_bytes
-        return b"" + (value[_LENGTH_BYTES + tail_bytes :] if tail_bytes > 0 else value)
-
-    def rows(
-        self,
-        view: EngineView,
-        keyspace: str,
-        lo: bytes,
-        hi: bytes | None,
-        reverse: bool,
-    ) -> Generator[Pair, None, None]:
-        """Yield the rows of a range; closing the generator frees the engine's cursor."""
-        if hi is not None and lo >= hi:
-            return
-        prefix_bytes = len(self._prefix(keyspace))
-        read = self._unpacked_rows if self._has_limit else _stored_rows
-        lo, hi = self.bounds(keyspace, lo, hi)
-        with closing(read(view, keyspace, lo, hi, reverse)) as rows:
-            for key, value in rows:
-                yield key[prefix_bytes:], value
-
-    def _prefix(self, keyspace: str) -> bytes:
-        return b"" if self._has_keyspaces else keyspace.encode() + b"\0"
-
-    def _shorten(self, key: bytes) -> bytes:
-        if len(key) <= self._head_bytes:
+    def shorten(self, key: bytes) -> bytes:
+        """Return the stored form of a full key."""
+        if len(key) <= self.head_bytes:
             return key
-        return key[: self._head_bytes] + sha256(key[self._head_bytes :]).digest()
+        return key[: self.head_bytes] + sha256(key[self.head_bytes :]).digest()
+
+    def unpack_value(self, key: bytes, stored: bytes) -> bytes:
+        """Return the value in the stored row of a long full key."""
+        return b"" + stored[_LENGTH_BYTES + len(key) - self.head_bytes :]
+
+    def unpack_key(self, head: bytes, stored: bytes) -> bytes:
+        """Return the full key of a stored row whose key was shortened."""
+        tail_bytes = int.from_bytes(stored[:_LENGTH_BYTES])
+        return head + stored[_LENGTH_BYTES : _LENGTH_BYTES + tail_bytes]
 
     def _pack(self, key: bytes, value: bytes) -> Pair:
-        if not (tail := key[self._head_bytes :]):
+        if not (tail := key[self.head_bytes :]):
             return key, value
-        return self._shorten(key), len(tail).to_bytes(_LENGTH_BYTES) + tail + value
-
-    def _unpacked_rows(
-        self,
-        view: EngineView,
-        keyspace: str,
-        lo: bytes,
-        hi: bytes | None,
-        reverse: bool,
-    ) -> Generator[Pair, None, None]:
-        size = self._head_bytes
-
-        def head_if_long(row: Pair) -> bytes | None:
-            return row[0][:size] if len(row[0]) > size else None
-
-        def is_wanted(key: bytes) -> bool:
-            return lo <= key and (hi is None or key < hi)
-
-        end = hi if hi is None or len(hi) <= size else hi[:size] + b"\xff" * _HASH_BYTES
-        with closing(_stored_rows(view, keyspace, lo[:size], end, reverse)) as rows:
-            for head, group in groupby(rows, head_if_long):
-                if head is None:
-                    yield from (row for row in group if is_wanted(row[0]))
-                    continue
-                # Keep only the keys, since a group's values may not fit in memory.
-                keys = (head + _tail(value) for _, value in group)
-                for key in sorted(filter(is_wanted, keys), reverse=reverse):
-                    if (value := view.get(keyspace, self._shorten(key))) is None:
-                        raise CorruptionError(f"a long key in {keyspace} is damaged")
-                    yield key, bytes(value[_LENGTH_BYTES + len(key) - size :])
-
-
-def _tail(value: bytes) -> bytes:
-    return value[_LENGTH_BYTES : _LENGTH_BYTES + int.from_bytes(value[:_LENGTH_BYTES])]
-
-
-def _stored_rows(
-    view: EngineView, keyspace: str, lo: bytes, hi: bytes | None, reverse: bool
-) -> Generator[Pair, None, None]:
-    rows = view.iterate(keyspace, lo, hi, reverse)
-    try:
-        for key, value in rows:
-            # This copies buffers. Unlike bytes(), it rejects a number in a damaged row.
-            yield b"" + key, b"" + value
-    finally:
-        if hasattr(rows, "close"):
-            rows.close()
+        return self.shorten(key), len(tail).to_bytes(_LENGTH_BYTES) + tail + value

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from itertools import islice
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from revstore.common import logs, native
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces._engine_guard import EngineGuard
-from revstore.interfaces._engine_keys import EngineView, KeyLayout
+from revstore.interfaces._engine_rows import KeyspaceReader
 from revstore.interfaces._engine_threads import ViewThreads
+from revstore.interfaces._engine_view import EngineView
 from revstore.interfaces.backend import Pair, Snapshot
 
 T = TypeVar("T")
 
 LOG = logs.get(__name__)
 
-CHUNK_BYTES = 1 << 20
-"""A chunk ends with the row that reaches this size."""
+_FAILED = "cannot be read"
 
 
 class OwnedView:
@@ -37,12 +36,15 @@ class OwnedView:
         except BaseException:
             self.close()  # An interrupt ends only the wait, so the view may still open.
             raise
+        self.unbound = None if threads.is_needed else self._view
+        """The view, if any thread may call it."""
 
     def read(self, work: Callable[..., T], *args: Any) -> T:
         """Return ``work(view, *args)``. Switching threads is slow, so do much at once."""
         return self._thread.call(work, self._view, *args)
 
     def close(self) -> None:
+        self.unbound = None
         try:
             self._thread.call(self._close_view)
         except Exception as exc:  # Snapshot.close must not raise.
@@ -67,27 +69,33 @@ class EngineSnapshot(Snapshot):
         self,
         view: OwnedView,
         batch_number: int,
-        keyspaces: frozenset[str],
-        layout: KeyLayout,
+        readers: Mapping[str, KeyspaceReader],
         guard: EngineGuard,
         open_snapshots: set[EngineSnapshot],
     ) -> None:
         self.batch_number = batch_number
         self._view: OwnedView | None = view
-        self._keyspaces = keyspaces
-        self._layout = layout
+        self._readers = readers
         self._guard = guard
         self._lock = native.Lock()
         self._open_snapshots = open_snapshots
         open_snapshots.add(self)
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
-        return self.get_many(keyspace, (key,))[0]
+        # This is the store's hottest path, so it repeats ``_read`` for the usual case.
+        if not self._guard.is_forked:
+            with self._lock:
+                owned = self._view
+                reader = self._readers.get(keyspace)
+                if owned and reader and (view := owned.unbound) is not None:
+                    try:
+                        return reader.get(view, key)
+                    except BaseException as exc:
+                        self._guard.fail(exc, _FAILED)
+        return self._read(KeyspaceReader.get, keyspace, key)
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        self._guard.check_process()
-        with self._lock, self._guard.translating("cannot be read"):
-            return self._view_for(keyspace).read(self._values, keyspace, keys)
+        return self._read(KeyspaceReader.get_many, keyspace, keys)
 
     def scan(
         self,
@@ -102,23 +110,41 @@ class EngineSnapshot(Snapshot):
         remaining = limit or sys.maxsize
         has_more = True
         while has_more and remaining:
-            count = min(chunk, remaining)
-            pairs, has_more = self._read_chunk(keyspace, lo, hi, reverse, count)
+            pairs, has_more = self._read(
+                KeyspaceReader.first_rows,
+                keyspace,
+                lo,
+                hi,
+                reverse,
+                min(chunk, remaining),
+            )
             if not pairs:
                 return
             remaining -= len(pairs)
-            last = pairs[-1][0]
-            if last < lo or (hi is not None and last >= hi):
-                # Resuming from this key could repeat the chunk forever.
-                raise StorageError(
-                    f"iterate() returned the key {last[:40]!r}, which is outside "
-                    "lo <= key < hi; the backend has a bug, or its files are damaged"
-                )
             if reverse:
-                hi = last
+                hi = pairs[-1][0]
             else:
-                lo = last + b"\0"
+                lo = pairs[-1][0] + b"\0"
             yield pairs
+
+    def get_neighbors(
+        self, keyspace: str, key: bytes
+    ) -> tuple[Pair | None, Pair | None]:
+        return self._read(KeyspaceReader.neighbors, keyspace, key)
+
+    def scan_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes]:
+        wanted = limit or sys.maxsize
+        keys = self._read(KeyspaceReader.offered_keys, keyspace, lo, hi, wanted)
+        return super().scan_keys(keyspace, lo, hi, limit) if keys is None else keys
+
+    def count_some(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> tuple[int, bytes | None]:
+        wanted = max(limit, 1)
+        counted = self._read(KeyspaceReader.offered_count, keyspace, lo, hi, wanted)
+        return counted or super().count_some(keyspace, lo, hi, limit)
 
     def replace_view(self, view: OwnedView) -> None:
         """Take over another view of the same data."""
@@ -137,42 +163,17 @@ class EngineSnapshot(Snapshot):
                 # Only now may the backend close the engine without waiting for us.
                 self._open_snapshots.discard(self)
 
-    def _view_for(self, keyspace: str) -> OwnedView:
-        if self._view is None:
-            raise StorageError("the snapshot is closed")
-        if keyspace not in self._keyspaces:
-            raise UsageError(f"keyspace {keyspace!r} was not declared at open time")
-        return self._view
-
-    def _read_chunk(
-        self, keyspace: str, lo: bytes, hi: bytes | None, reverse: bool, count: int
-    ) -> tuple[list[Pair], bool]:
-        """Return a range's first rows, and whether there may be more."""
+    def _read(self, work: Callable[..., T], keyspace: str, *args: Any) -> T:
+        """Return ``work(reader, view, *args)``, which runs on the view's thread."""
         self._guard.check_process()
-        with self._lock, self._guard.translating("cannot be read"):
-            view = self._view_for(keyspace)
-            return view.read(self._first_rows, keyspace, lo, hi, reverse, count)
-
-    def _first_rows(
-        self,
-        view: EngineView,
-        keyspace: str,
-        lo: bytes,
-        hi: bytes | None,
-        reverse: bool,
-        count: int,
-    ) -> tuple[list[Pair], bool]:
-        pairs = []
-        size = 0
-        with closing(self._layout.rows(view, keyspace, lo, hi, reverse)) as rows:
-            for pair in islice(rows, count):
-                pairs.append(pair)
-                size += len(pair[0]) + len(pair[1])
-                if size >= CHUNK_BYTES:
-                    return pairs, True
-        return pairs, len(pairs) == count
-
-    def _values(
-        self, view: EngineView, keyspace: str, keys: Sequence[bytes]
-    ) -> list[bytes | None]:
-        return [self._layout.get(view, keyspace, key) for key in keys]
+        with self._lock:
+            if (owned := self._view) is None:
+                raise StorageError("the snapshot is closed")
+            if (reader := self._readers.get(keyspace)) is None:
+                raise UsageError(f"keyspace {keyspace!r} was not declared at open time")
+            try:
+                if owned.unbound is not None:
+                    return work(reader, owned.unbound, *args)
+                return owned.read(partial(work, reader), *args)
+            except BaseException as exc:
+                self._guard.fail(exc, _FAILED)

@@ -85,14 +85,14 @@ class ViewThreads:
     """Lends each open view a thread, since many engines allow only one view on each."""
 
     def __init__(self, is_needed: bool) -> None:
-        self._is_needed = is_needed
+        self.is_needed = is_needed
         self._idle: list[Caller] = []
 
     def take(self) -> Caller:
         try:
             return self._idle.pop()
         except IndexError:
-            return OwnerThread("revstore-view") if self._is_needed else Caller()
+            return OwnerThread("revstore-view") if self.is_needed else Caller()
 
     def give_back(self, thread: Caller) -> None:
         if len(self._idle) < IDLE_THREADS_MAX:

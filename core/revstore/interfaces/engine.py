@@ -2,7 +2,8 @@
 
 Subclass ``EngineBackend`` and ``EngineView``, and write their abstract methods. They get
 only valid arguments, are never called after a close or in a forked child, and may raise
-the engine's own exceptions. ``docs/plugins/writing.md`` is the tutorial.
+the engine's own exceptions. The optional methods of ``EngineView`` make reads faster.
+``docs/plugins/writing.md`` is the tutorial.
 
 Calls come from any thread, unless ``has_thread_affinity`` is set. A backend gets one call
 at a time, except that ``open_view`` may run beside another call. Each view gets one call
@@ -23,14 +24,11 @@ from revstore.errors import PluginError, PoisonedError, StorageError, UsageError
 from revstore.interfaces import _engine_files as files
 from revstore.interfaces._engine_chain import CHAIN_KEYSPACE, BatchChain
 from revstore.interfaces._engine_guard import EngineGuard
-from revstore.interfaces._engine_keys import (
-    KEY_LIMIT_MIN,
-    Bounds,
-    EngineView,
-    KeyLayout,
-)
+from revstore.interfaces._engine_keys import KEY_LIMIT_MIN, KeyLayout
 from revstore.interfaces._engine_reads import EngineSnapshot, OwnedView
+from revstore.interfaces._engine_rows import KeyspaceReader
 from revstore.interfaces._engine_threads import Caller, OwnerThread, ViewThreads
+from revstore.interfaces._engine_view import EngineView
 from revstore.interfaces.backend import (
     Backend,
     BackendStats,
@@ -83,12 +81,19 @@ class EngineBackend(Backend):
         self.keyspaces = (*keyspaces, CHAIN_KEYSPACE)
         """The keyspaces that the engine will be asked for."""
         # Two underscores keep these apart from the attributes of subclasses.
-        self.__declared = frozenset(keyspaces)
+        self.__layouts = {
+            name: KeyLayout(name, self.has_keyspaces, self.key_bytes_max)
+            for name in self.keyspaces
+        }
+        self.__readers = {
+            name: KeyspaceReader(name, layout)
+            for name, layout in self.__layouts.items()
+        }
+        self.__declared = {name: self.__readers[name] for name in keyspaces}
         self.__guard = EngineGuard(directory, self.is_damage, FORKED)
         self.__snapshots = set[EngineSnapshot]()
         self.__view_threads = ViewThreads(self.has_thread_affinity)
         self.__thread = Caller()
-        self.__layout = KeyLayout(self.has_keyspaces, self.key_bytes_max)
         self.__write_lock = native.Lock()
         self.__open_view_lock = native.Lock()
         self.__is_closed = False
@@ -106,7 +111,7 @@ class EngineBackend(Backend):
             undo.callback(self.__abandon_engine)
             is_new = files.begin_creation(directory, "backend")
             self.__open(is_new)
-            with self.__new_snapshot(frozenset(self.keyspaces)) as snapshot:
+            with self.__new_snapshot(self.__readers) as snapshot:
                 self.__chain.load(snapshot)
             self.__used_bytes = self.__thread.call(self.used_bytes)
             if is_new:
@@ -309,17 +314,11 @@ class EngineBackend(Backend):
                 self.__failure = str(exc) or type(exc).__name__
                 raise
 
-    def __new_snapshot(self, keyspaces: frozenset[str]) -> EngineSnapshot:
+    def __new_snapshot(self, readers: dict[str, KeyspaceReader]) -> EngineSnapshot:
         # Read the number first: beside a commit it may be too low, but never too high.
         number = self.__chain.last
-        return EngineSnapshot(
-            self.__new_view(),
-            number,
-            keyspaces,
-            self.__layout,
-            self.__guard,
-            self.__snapshots,
-        )
+        view = self.__new_view()
+        return EngineSnapshot(view, number, readers, self.__guard, self.__snapshots)
 
     def __new_view(self) -> OwnedView:
         return OwnedView(self.open_view, self.__view_threads)
@@ -349,25 +348,22 @@ class EngineBackend(Backend):
 
     def __encode(self, batch: WriteBatch) -> WriteBatch:
         """Return a batch as the engine stores it, with the next link of the chain."""
-        layout = self.__layout
         stored = WriteBatch()
         keyspaces = batch.keyspaces | {CHAIN_KEYSPACE: self.__chain.next_link()}
         for name, changes in keyspaces.items():
-            encoded = stored.keyspaces[name] = layout.encode_rows(name, changes)
+            layout = self.__layouts[name]
+            encoded = stored.keyspaces[name] = layout.encode_rows(changes)
             ranges = [r for r in changes.delete_ranges if r[1] is None or r[0] < r[1]]
             if self.has_range_deletes and self.key_bytes_max is None:
-                encoded.delete_ranges = [layout.bounds(name, *r) for r in ranges]
+                encoded.delete_ranges = [layout.bounds(*r) for r in ranges]
             elif ranges:
                 with self.__open_view_lock:
                     view = self.__new_view()
                 with closing(view):
-                    encoded.deletes += view.read(self.__keys_in, name, ranges)
+                    encoded.deletes += view.read(
+                        self.__readers[name].stored_keys, ranges
+                    )
         return stored
-
-    def __keys_in(
-        self, view: EngineView, name: str, ranges: list[Bounds]
-    ) -> list[bytes]:
-        return list(self.__layout.stored_keys(view, name, ranges))
 
     def __stop_threads(self) -> None:
         self.__view_threads.stop()

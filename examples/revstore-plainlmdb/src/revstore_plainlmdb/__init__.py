@@ -1,0 +1,1 @@
+"""A revstore backend that uses LMDB through ``EngineBackend``."""
