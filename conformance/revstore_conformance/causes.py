@@ -134,6 +134,7 @@ CAUSES = {
     "T-20": "a TLS context that is not passed to every listener",
     "T-21": "CERT_OPTIONAL instead of CERT_REQUIRED, or the system's CAs trusted as well",
     "T-22": "a field of TlsOptions that is ignored, or names compared by substring",
+    "T-23": "http_ports declared, but one of its two options is ignored",
     "F-01": "a connection or a thread that the constructor opens; do that in 'resume'",
     "F-02": "an exception in 'start' or 'on_committed', or a thread that 'close' forgets",
     "F-03": "a cursor that is kept in memory, or parsed and rebuilt",

@@ -12,4 +12,5 @@ CAPABILITIES = TransportCapabilities(
     channel_schemes=("http", "https", "unix", "unixs"),
     groups_calls=True,
     checks_descriptors=True,
+    http_ports=True,
 )

@@ -25,6 +25,7 @@ from revstore_conformance.transport import (
     clients,
     declarations,
     hosts,
+    http_ports,
     in_members,
     members,
     peer_endurance,
@@ -63,7 +64,7 @@ PEER_CHECKS = collect_checks(
     peer_endurance,
     peer_schedules,
 )
-DECLARATION_CHECKS = collect_checks(declarations, hosts)
+DECLARATION_CHECKS = collect_checks(declarations, hosts, http_ports)
 MEMBER_CHECKS = collect_checks(in_members)
 CHECKS = [
     *DECLARATION_CHECKS,

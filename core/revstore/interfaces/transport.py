@@ -50,6 +50,8 @@ T-21  With a trusted CA, every client needs a valid certificate from that CA, an
 T-22  Allowed names, the revocation list and the ``TlsLimits`` are enforced. A
       transport that cannot enforce one of them raises ConfigError. Resuming a TLS
       session does not avoid these checks.
+T-23  With ``http_ports``, a listener obeys ``ServeOptions.http1_only`` and
+      ``TlsOptions.checks_address``. No other transport is given either.
 """
 
 from __future__ import annotations
@@ -366,6 +368,12 @@ class TransportCapabilities(msgspec.Struct, frozen=True):
     """
     ignores_keepalive: bool = False
     """True if servers and channels do not detect silent connections (T-18, H-10)."""
+    http_ports: bool = False
+    """True if it can serve the ports that have only plain HTTP; this needs ``http``.
+
+    Those are the ports for metrics and for HTTP clients, and the client ports during a
+    slow start (T-23). Otherwise, or for a scheme that it lacks, "grpc" serves them.
+    """
 
 
 class TlsLimits(msgspec.Struct, frozen=True):
@@ -393,7 +401,7 @@ class TlsOptions(msgspec.Struct, frozen=True):
     """Revocation list for client certificates, PEM or DER."""
     limits: TlsLimits = TlsLimits()
     checks_address: bool = False
-    """A client's host names must match its address. Only "grpc" is given this."""
+    """A client's certificate must name its address, or a host that has it (T-23)."""
 
 
 class ServeOptions(msgspec.Struct, frozen=True):
@@ -418,7 +426,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     http: HttpHandler | None = None
     """Handles plain HTTP on the same addresses, if the transport supports it."""
     http1_only: bool = False
-    """Refuse HTTP/2, so that gRPC clients cannot connect. Only "grpc" is given this."""
+    """Refuse HTTP/2, so that gRPC clients cannot connect (T-23)."""
     upload_paths: frozenset[str] = frozenset()
     """A plain request for one of these may be served before its body is complete."""
 

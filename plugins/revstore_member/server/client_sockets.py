@@ -8,6 +8,7 @@ import msgspec
 
 from revstore.common import logs, open_file_limit
 from revstore.errors import ConfigError
+from revstore.hookspecs import TransportPlugin
 from revstore.interfaces.transport import (
     ClientServer,
     ServeOptions,
@@ -28,7 +29,7 @@ LOG = logs.get(__name__)
 GRPC_OVERHEAD_BYTES = 512 * 1024
 
 HTTP_TRANSPORT = "grpc"
-"""The transport for addresses that serve only HTTP."""
+"""Serves the addresses that have only HTTP, unless the configured transport can."""
 
 
 class Listener(msgspec.Struct):
@@ -84,8 +85,11 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
     for name, urls in urls_by_transport.items():
         is_main = name == config.transport
         add(name, tuple(urls), rpc=True, http=is_main and not has_http_urls)
-    add(HTTP_TRANSPORT, config.listen_client_http_urls, rpc=False, http=True)
-    add(HTTP_TRANSPORT, config.listen_metrics_urls, rpc=False, http=False)
+    main = plugins.find("transport", config.transport)
+    http_urls = config.listen_client_http_urls
+    metrics_urls = config.listen_metrics_urls
+    add(http_transport(main, http_urls), http_urls, rpc=False, http=True)
+    add(http_transport(main, metrics_urls), metrics_urls, rpc=False, http=False)
     if not any(listener.transport.capabilities.http for listener in listeners):
         LOG.warn(
             "/health and other probes are not served; set listen-metrics-urls",
@@ -93,6 +97,15 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
         )
     open_file_limit.divide(_descriptor_shares(listeners))
     return listeners
+
+
+def http_transport(configured: TransportPlugin, urls: Sequence[str]) -> str:
+    """Return the name of the transport for addresses that serve only HTTP."""
+    capabilities = configured.capabilities
+    schemes = {url.partition(":")[0] for url in urls}
+    if capabilities.http_ports and schemes <= set(capabilities.channel_schemes):
+        return configured.name
+    return HTTP_TRANSPORT
 
 
 def _descriptor_shares(listeners: Sequence[Listener]) -> int:

@@ -47,7 +47,9 @@ async def serve_while_starting(
     async def listen_for_http(listener: Listener) -> None:
         options = options_with_routes(listener, phase, setup)
         options = msgspec.structs.replace(options, http1_only=listener.serves_rpc)
-        transport = setup.plugins.make_transport(HTTP_TRANSPORT, {})
+        transport = listener.transport
+        if not transport.capabilities.http_ports:
+            transport = setup.plugins.make_transport(HTTP_TRANSPORT, {})
         servers.append(await transport.serve_clients({}, options))
 
     async def listen_for_clients() -> None:
