@@ -96,8 +96,11 @@ class PlainLmdbBackend(EngineBackend):
     def used_bytes(self) -> int:
         with self._env.begin() as txn:
             trees = [txn.stat(table) for table in self._tables.values()]
-        kinds = ("branch_pages", "leaf_pages", "overflow_pages")
-        return sum(tree[kind] * tree["psize"] for tree in trees for kind in kinds)
+        return sum(
+            tree["psize"]
+            * (tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"])
+            for tree in trees
+        )
 
     def is_damage(self, error: Exception) -> bool:
         return isinstance(error, (*DAMAGE, FileNotFoundError))
