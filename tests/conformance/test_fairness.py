@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from msgspec.structs import replace
 
 import revstore
 from revstore.errors import ConfigError
@@ -107,6 +108,16 @@ def test_new_member_on_a_used_store(tmp_path, kind, is_running):
             open_member(tmp_path / "second", kind, location)
     with open_member(tmp_path / "first", kind, location) as store:
         assert store.get("key").value == b"value"
+
+
+def test_log_must_agree_with_its_descriptor_on_persistence(tmp_path):
+    """A member reads that one capability from both."""
+    subject = Subject(kind="wal", module=outside_plugins.__name__, name="outside")
+    (check,) = [c for name, c in subject.checks().items() if "works_in" in name]
+    with subject.harness(tmp_path) as harness:
+        declared = replace(harness.capabilities, persistent=False)
+        harness.plugin = replace(harness.plugin, capabilities=declared)
+        assert "unlike its descriptor" in run_check(check, harness).explanation.found
 
 
 def test_slow_call_can_be_given_time(tmp_path):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
-from revstore_conformance.failures import NotRun
+from revstore_conformance.failures import ClauseError, NotRun
 from revstore_conformance.first_look import look_at_log
 from revstore_conformance.harness import Check, MemberSetup, PluginUnderTest
 
@@ -60,6 +60,12 @@ class WalHarness(PluginUnderTest, LogDirectory):
 
     def member_setup(self) -> MemberSetup:
         is_persistent = self.capabilities.persistent
+        # A member must know before it opens the log whether an empty one was lost.
+        if is_persistent != self.plugin.capabilities.persistent:
+            raise ClauseError(
+                f"the opened log has persistent={is_persistent}, unlike its descriptor",
+                "the same value, because a member reads both",
+            )
         return replace(super().member_setup(), is_persistent=is_persistent)
 
     def wait_s(self) -> float:
