@@ -45,6 +45,8 @@ T = TypeVar("T")
 FIRST_PAGE_ROWS = 64
 PAGE_ROWS_MAX = 10_000
 TARGET_PAGE_BYTES = 1 << 20
+LONG_RANGE_ROWS = 50_000
+"""From this size on, a server's counts of the remaining keys cost more than the pages."""
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
@@ -97,6 +99,8 @@ def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Block[KeyValue]]]:
     """
     request = deepcopy(request)
     remaining, page_rows = request.limit or INT64_MAX, FIRST_PAGE_ROWS
+    range_end = request.range_end
+    windows = None
     responses: list[rpc_pb2.RangeResponse] = []
 
     def decode(response: rpc_pb2.RangeResponse) -> Block[KeyValue]:
@@ -108,18 +112,34 @@ def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Block[KeyValue]]]:
         request.limit = min(page_rows, remaining)
         yield Call(methods.RANGE, request, decode)
         response = responses.pop()
-        if not response.more or not response.kvs:
-            return
         remaining -= len(response.kvs)
         request.revision = request.revision or response.header.revision
+        if not response.more or not response.kvs:
+            if windows is None or request.range_end == range_end:
+                return
+            request.key, request.range_end = request.range_end, windows.after_window()
+            continue
+        page_rows = _next_page_rows(page_rows, response.ByteSize())
+        last = response.kvs[-1].key
         if request.sort_order == request.DESCEND:
-            request.range_end = response.kvs[-1].key
-        else:
-            request.key = response.kvs[-1].key + b"\x00"
-        if (size := response.ByteSize()) > 2 * TARGET_PAGE_BYTES:
-            page_rows = max(page_rows // 2, 1)
-        elif size < TARGET_PAGE_BYTES:
-            page_rows = min(page_rows * 2, PAGE_ROWS_MAX)
+            request.range_end = last
+            continue
+        request.key = last + b"\x00"
+        if windows is None and min(response.count, remaining) > LONG_RANGE_ROWS:
+            # Imported here, because most programs need none.
+            from revstore_library.store.page_windows import PageWindows
+
+            windows = PageWindows(range_end)
+        if windows is not None:
+            request.range_end = windows.after_page(response.kvs[0].key, last)
+
+
+def _next_page_rows(page_rows: int, page_bytes: int) -> int:
+    if page_bytes > 2 * TARGET_PAGE_BYTES:
+        return max(page_rows // 2, 1)
+    if page_bytes < TARGET_PAGE_BYTES:
+        return min(page_rows * 2, PAGE_ROWS_MAX)
+    return page_rows
 
 
 def latest_revision(span: Span) -> Call[int]:

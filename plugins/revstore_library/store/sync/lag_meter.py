@@ -48,7 +48,7 @@ class LagMeter:
 
     def run(self) -> None:
         """Check at each interval, and on request, until the follower ends."""
-        pause_s = self._interval_s
+        pause_s = 0.0  # A long listing leaves the mirror behind at its start.
         while True:
             self._asked.wait(lambda: self._is_asked, pause_s)
             if self._follower.has_ended:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from copy import deepcopy
+from random import Random
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from revstore.proto import kv_pb2, rpc_pb2
+from revstore_library.store import calls
 from revstore_library.store.calls import FIRST_PAGE_ROWS, TARGET_PAGE_BYTES, paginate
 
 DESCEND = rpc_pb2.RangeRequest.DESCEND
@@ -22,17 +26,21 @@ class FakeKeyspace:
     def __init__(self, keys: list[bytes], value: bytes = b"") -> None:
         self.keys, self.value = sorted(set(keys)), value
         self.requests: list[rpc_pb2.RangeRequest] = []
+        self.counted = 0
 
     def respond(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
         self.requests.append(deepcopy(request))
         start, end = request.key, request.range_end or request.key + b"\x00"
-        matches = [k for k in self.keys if start <= k and (k < end or end == b"\x00")]
+        stop = None if end == b"\x00" else bisect_left(self.keys, end)
+        matches = self.keys[bisect_left(self.keys, start) : stop]
+        self.counted += len(matches)
         if request.sort_order == DESCEND:
             matches.reverse()
         returned = matches[: request.limit] if request.limit else matches
         return rpc_pb2.RangeResponse(
             header={"revision": 41 + len(self.requests)},
             kvs=[kv_pb2.KeyValue(key=key, value=self.value) for key in returned],
+            count=len(matches),
             more=len(returned) < len(matches),
         )
 
@@ -63,6 +71,28 @@ def test_pagination_matches_single_request(
         request.sort_order = DESCEND
     expected = [pair.key for pair in keyspace.respond(request).kvs]
     assert keyspace.read_pages(request) == expected
+    with patch.multiple(calls, FIRST_PAGE_ROWS=1, PAGE_ROWS_MAX=2, LONG_RANGE_ROWS=0):
+        assert keyspace.read_pages(request) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "make_key",
+    [
+        lambda number: b"key/%09d" % number,
+        lambda number: Random(number).randbytes(16),
+        lambda number: b"pod/" + Random(number).randbytes(16).hex().encode(),
+        lambda number: b"team-%d/%s/%d" % (number % 37, b"long" * 20, number),
+    ],
+    ids=["decimal", "binary", "hexadecimal", "nested"],
+)
+def test_long_range_is_linear(make_key: Any) -> None:
+    """etcd counts to the end of each request, and so would count a key 200 times."""
+    keyspace = FakeKeyspace(list(map(make_key, range(20_000))))
+    with patch.multiple(calls, FIRST_PAGE_ROWS=50, PAGE_ROWS_MAX=50, LONG_RANGE_ROWS=0):
+        assert keyspace.read_pages(EVERYTHING) == keyspace.keys
+    assert keyspace.counted < 25 * 20_000
+    assert len(keyspace.requests) < 3 * 400
 
 
 @pytest.mark.parametrize(
