@@ -1,6 +1,5 @@
 """Runs OpenLDAP's slapd for the tests of revstore-ldapauth."""
 
-import os
 import shutil
 import socket
 import subprocess
@@ -10,7 +9,7 @@ from importlib.util import find_spec
 
 import pytest
 
-SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")
+SLAPD = shutil.which("slapd") or shutil.which("/usr/sbin/slapd")
 CONFIGURATION = """\
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema

@@ -69,9 +69,9 @@ class TokenProvider(ABC):
 
 
 class _Token(msgspec.Struct):
-    username: str
+    info: AuthInfo
+    """As last returned; most calls can use it again."""
     deadline: float
-    outside: OutsideLogin | None
 
 
 class SimpleTokens(TokenProvider):
@@ -107,7 +107,9 @@ class SimpleTokens(TokenProvider):
         token = f"{prefix}.{index}"
         now = self._clock.now()
         self._drop_expired(now)
-        self._tokens[token] = _Token(username, now + self._ttl_s, outside)
+        self._tokens[token] = _Token(
+            AuthInfo(username, revision, outside), now + self._ttl_s
+        )
         self._tokens.move_to_end(token)
         if len(self._tokens) > TOKENS_MAX:
             self._tokens.popitem(last=False)
@@ -119,17 +121,20 @@ class SimpleTokens(TokenProvider):
         if entry is None or entry.deadline <= now:
             self._drop_expired(now)
             return None
+        info = entry.info
         # Only a new login can show that an outside account has been closed.
-        if entry.outside is None:
+        if info.outside is None:
             entry.deadline = now + self._ttl_s
             self._tokens.move_to_end(token)
-        return AuthInfo(entry.username, revision, entry.outside)
+        if info.revision != revision:
+            info = entry.info = AuthInfo(info.username, revision, info.outside)
+        return info
 
     def peek(self, token: str, revision: int) -> AuthInfo | None:
         entry = self._tokens.get(token)
         if entry is None or entry.deadline <= self._clock.now():
             return None
-        return AuthInfo(entry.username, revision, entry.outside)
+        return AuthInfo(entry.info.username, revision, entry.info.outside)
 
     def _drop_expired(self, now: float) -> None:
         tokens = self._tokens
@@ -137,12 +142,14 @@ class SimpleTokens(TokenProvider):
             tokens.popitem(last=False)
 
     def invalidate_user(self, username: str) -> None:
-        for token in [t for t, e in self._tokens.items() if e.username == username]:
+        for token in [
+            t for t, e in self._tokens.items() if e.info.username == username
+        ]:
             del self._tokens[token]
 
     def invalidate_outside(self, is_refused: Callable[[OutsideLogin], object]) -> None:
         for token, entry in list(self._tokens.items()):
-            if entry.outside is not None and is_refused(entry.outside):
+            if entry.info.outside is not None and is_refused(entry.info.outside):
                 del self._tokens[token]
 
     def clear(self) -> None:
