@@ -49,6 +49,7 @@ def test_planted_fault(name, check, clause, tmp_path):
 
 
 def test_every_check_has_a_planted_fault():
+    """No check is there that could not fail."""
     assert {check for _, check, _ in FAULTS} == set(CHECKS)
 
 

@@ -280,6 +280,7 @@ class Assembly(ABC):
             log_appender=self.log_appender,
             progress=self.progress,
             members=self.member_summary,
+            row_growth_bytes=len(self.layers.encode(b"", b"")) if self.layers else 0,
         )
         self.store.flushes.room.use(self.reserve.measure_room_for_moves)
         self.entry_intake = EntryIntake(self.reserve, self.view, self.progress)

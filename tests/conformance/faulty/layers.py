@@ -3,7 +3,7 @@
 import hmac
 import itertools
 import os
-import time
+import threading
 import zlib
 from base64 import b64decode, b64encode
 
@@ -98,7 +98,7 @@ class RandomForm(Unchanged):
 class SharesABuffer(Unchanged):
     def encode(self, value, place):
         self.buffer = value
-        time.sleep(0.0001)
+        threading.Event().wait(0.0001)
         return self.buffer
 
 
@@ -158,8 +158,7 @@ class IgnoresThePlace(Sealed):
 
 class Hangs(Unchanged):
     def encode(self, value, place):
-        time.sleep(3)
-        raise SystemExit
+        threading.Event().wait()
 
 
 class RefusesEntries(Unchanged):

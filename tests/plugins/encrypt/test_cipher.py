@@ -41,6 +41,7 @@ def test_restart_and_fork_begin_new_sessions(monkeypatch):
 
 
 def test_first_key_encrypts_and_all_decrypt():
+    """The form follows the first key, and an error names the missing one."""
     old = make(1).encode(b"old", b"p")
     new = make(2, 1).encode(b"new", b"p")
     assert (make(2, 1).decode(old, b"p"), make(2).decode(new, b"p")) == (b"old", b"new")

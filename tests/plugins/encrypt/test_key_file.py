@@ -53,6 +53,7 @@ def test_unusable_files(content, problem, tmp_path):
 
 
 def test_missing_file_and_a_key_in_its_place(tmp_path):
+    """A key that is given as the path is not repeated."""
     with pytest.raises(ConfigError, match="No such file"):
         read_keys(f"{tmp_path / 'gone'}")
     with pytest.raises(ConfigError, match="not the key itself") as caught:

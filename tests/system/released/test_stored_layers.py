@@ -30,6 +30,7 @@ def test_encrypted_directory_opens(archive, tmp_path):
 
 @pytest.mark.parametrize("file", sorted(DATA.glob("*/contents.json")), ids=short_name)
 def test_external_data_decodes(file, tmp_path):
+    """A batch and a snapshot, as a database holds them."""
     stored, service = expected(file), create_autospec(ExternalLog)
     batch = replace(BATCH, data=bytes.fromhex(stored["batch"]))
     service.read.return_value = None, [batch]

@@ -130,6 +130,7 @@ class _LimitedSpool:
             rows_bytes = sum(rows.size_bytes for _, rows in reader.batches())
         if budget.engine.defers_deletes:
             rows_bytes = min(rows_bytes, 2 * self._size)  # Such engines compress too.
+        rows_bytes += reader.rows * self._reserve.row_growth_bytes
         missing = budget.missing_for_refill(rows_bytes) - self._deletable_bytes()
         if missing > 0:
             raise StorageError(

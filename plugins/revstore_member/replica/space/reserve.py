@@ -21,6 +21,8 @@ from revstore_member.state.mvcc.store import Store
 
 SHORT_BYTES = 64 << 20
 """With room for fewer writes than this, a member frees what it can (``relief``)."""
+ROWS_PER_CHANGE = 4
+"""The most rows that a change adds to the backend."""
 
 
 class Reserve:
@@ -35,8 +37,11 @@ class Reserve:
         log_appender: LogAppender,
         progress: ApplyProgress,
         members: MemberSummary,
+        row_growth_bytes: int = 0,
     ) -> None:
         """Without ``volumes``, everything fits."""
+        self.row_growth_bytes = row_growth_bytes
+        """What layer plugins add to each row. It can be more than the row itself."""
         self._volumes = volumes
         self._store = store
         self._wal = wal
@@ -119,7 +124,9 @@ class Reserve:
     def fits_flush(self) -> bool:
         """Return whether the backend's volume has room for the unflushed writes."""
         unflushed = self._store.flushes.unflushed_bytes() + self.displaced_bytes()
-        unflushed += self._store.layers.active.deletion_overhead_bytes()
+        active = self._store.layers.active
+        unflushed += active.deletion_overhead_bytes()
+        unflushed += ROWS_PER_CHANGE * len(active.events) * self.row_growth_bytes
         return replace(self.measure_budget(), unflushed_bytes=unflushed).fits_flush()
 
     def _estimate_unapplied(self) -> int:

@@ -8,8 +8,11 @@ import pytest
 from revstore_deflate.plugin import revstore_register_layer
 
 from revstore.errors import ConfigError, CorruptionError, RevstoreError, StorageError
+from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import WriteBatch
 from revstore.plugin.manager import PluginManager
+from revstore_lmdb.declarations import CAPABILITIES
+from revstore_lmdb.plugin import make_backend
 from revstore_member.replica.startup import conversion
 from revstore_member.replica.startup.manifest import (
     MANIFEST,
@@ -50,6 +53,7 @@ def describe(store):
 
 
 @pytest.mark.slow
+@pytest.mark.sample("lmdb", "rocksdb")
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_add_rotate_and_remove(path, tmp_path, backend):
     """Each step keeps the member, and leaves nothing that needs an earlier key."""
@@ -121,6 +125,7 @@ def test_wrong_layers_and_keys_change_nothing(path, tmp_path):
 
 
 def test_plain_directory_needs_a_conversion(path, tmp_path):
+    """The error names the setting."""
     create(path, "")
     with pytest.raises(ConfigError, match=r"'none', not 'encrypt'.*convert-backend"):
         open_store(path, layer=encrypt(tmp_path, 1))
@@ -250,7 +255,45 @@ def test_key_without_its_layer_is_refused(path, tmp_path):
     assert load_config({}, {"REVSTORE_LAYERS": "encrypt"}).unsafe
 
 
+@pytest.mark.parametrize("locks", [True, False])
+def test_store_outside_the_directory_is_not_overwritten(path, tmp_path, locks):
+    """The copy would open the same store, and begin by clearing it."""
+    opened = []
+
+    def open_far(directory, keyspaces, options):
+        if locks or not opened:
+            opened.append(make_backend(tmp_path / "far", keyspaces, None))
+        return opened[-1]
+
+    (tmp_path / "far").mkdir()
+    plugins = PluginManager()
+    far = BackendPlugin(
+        name="far", summary="", capabilities=CAPABILITIES, factory=open_far
+    )
+    plugins.register(far)
+    expected = create(path, "", backend="far", plugins=plugins)
+    opened.clear()
+    with pytest.raises(ConfigError, match=r"outside its directory.*revstore migrate"):
+        open_with(path, tmp_path, "1", plugins=plugins)
+    opened.clear()
+    with open_store(path, plugins=plugins) as store:
+        assert describe(store) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.sample("True")
+@pytest.mark.parametrize("shared", [True, "process"])
+def test_shared_store(path, tmp_path, shared):
+    """Every process names the layer, since any may become the owner."""
+    options = {"layer": encrypt(tmp_path, 1), "shared": shared}
+    with open_store(path, **options) as first, open_store(path, **options) as second:
+        second.put("secret", secret(1))
+        assert first.get("secret").value == secret(1)
+        assert not readable_files(path)
+
+
 def test_copied_directory_opens_with_the_key(path, tmp_path):
+    """No value is bound to its path."""
     expected = create(path)
     copy = shutil.copytree(path, tmp_path / "copy")
     with open_store(copy, layer=encrypt(tmp_path, 1)) as store:

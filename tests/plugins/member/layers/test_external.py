@@ -31,6 +31,7 @@ def stored_by(number):
 
 
 def test_retry_has_the_same_bytes():
+    """The service may compare a repeated append with the stored one."""
     service = create_autospec(ExternalLog)
     log = make(service, 1)
     for _ in range(2):
@@ -51,6 +52,7 @@ def test_other_layers_never_lead(writer, reader):
 
 
 def test_damage_is_left_to_consensus():
+    """A cut or moved batch fails its checksum, and is not blamed on the key."""
     service = stored_by(1)
     (batch,) = service.read.return_value[1]
     damaged = [replace(batch, data=batch.data[:-1]), replace(batch, first_index=6)]
@@ -59,6 +61,7 @@ def test_damage_is_left_to_consensus():
 
 
 def test_snapshot_chunks_keep_their_order():
+    """A missing chunk is noticed at the next one."""
     service = create_autospec(ExternalLog)
     log, chunks = make(service, 1), [b"header", b"first", b"second"]
     log.save_snapshot(LogSnapshot(6, 2, chunks))

@@ -19,6 +19,7 @@ def write(path, chunks):
 
 
 def test_any_part_reads_back(tmp_path, monkeypatch):
+    """Chunks and reads need not end where frames do."""
     monkeypatch.setattr(files, "FRAME_BYTES", 16)
     random = Random(SEED)
     for _ in range(30):
@@ -34,6 +35,7 @@ def test_any_part_reads_back(tmp_path, monkeypatch):
 
 
 def test_every_changed_byte_is_detected(tmp_path):
+    """That includes the file's ID and the frames' sizes."""
     path = tmp_path / "file"
     write(path, [b"first", b"second"])
     stored = path.read_bytes()
@@ -46,6 +48,7 @@ def test_every_changed_byte_is_detected(tmp_path):
 
 
 def test_frames_cannot_trade_places(tmp_path):
+    """Each is bound to its offset."""
     writer = files.FrameWriter(LAYER)
     first, second, third = map(writer.encode, (b"1", b"2", b"3"))
     (path := tmp_path / "file").write_bytes(first + third + second)

@@ -8,10 +8,12 @@ from contextlib import closing
 import pytest
 
 import revstore
+from revstore.cli.files import temporary_copy
 from revstore.cli.main import main
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from revstore.types import Entry
+from revstore_commands.offline.datadir import MemberBuilder
 from revstore_conformance.system_calls import unavailable_reason
 from revstore_member.replica.startup.manifest import (
     MANIFEST,
@@ -21,6 +23,7 @@ from revstore_member.replica.startup.manifest import (
 )
 from revstore_member.state.mvcc import tables
 from tests.plugins.member.layers import writing
+from tests.support.etcd import needs_tools, start_etcd, tool
 from tests.support.repository import REPOSITORY
 from tests.support.stores.converting import open_store
 from tests.support.stores.layers import (
@@ -74,6 +77,7 @@ def test_no_write_has_a_value(tmp_path, kind):
 
 @pytest.mark.parametrize("command", ["check", "salvage", "migrate", "defrag"])
 def test_wrong_or_missing_key_is_no_damage(path, tmp_path, command, capsys):
+    """The command fails, and changes and creates nothing."""
     before, new = read_files(path), tmp_path / "new"
     arguments = {
         "check": ["check", path],
@@ -111,6 +115,7 @@ def test_migrate_changes_layers_and_leaves_its_source(path, tmp_path):
 
 
 def test_check_names_a_changed_row_and_salvage_keeps_the_rest(path, tmp_path, capsys):
+    """The new directory is encrypted too."""
     place = path / "member" / "lmdb"
     with closing(PluginManager().make_backend("lmdb", place, tables.KEYSPACES)) as raw:
         with raw.snapshot() as view:
@@ -138,9 +143,47 @@ def test_check_finds_a_forged_entry(path, tmp_path, capsys):
 
 
 def test_salvage_without_a_manifest_follows_the_flags(path, tmp_path):
+    """Nothing else says which layers the files have."""
     for name in (MANIFEST, SPARE):
         (path / name).unlink()
     new = tmp_path / "new"
     assert run("check", path, "--salvage", new, *encrypt_flags(tmp_path, 1)) == 1
     with open_store(new, layer=encrypt(tmp_path, 1)) as store:
         assert store.get("secret").value == secret(1)
+
+
+@pytest.mark.long
+def test_ctl_reads_a_directory_through_an_encrypted_copy(path, tmp_path, capsys):
+    """The copy's server gets the key."""
+    flags = {"set": [key_option(tmp_path, 1).removeprefix("--set=")]}
+    with temporary_copy(f"{path}", flags, lambda size: None) as (copy, _):
+        assert not readable_files(copy.parent)
+    assert (
+        run("ctl", "history", "secret", "--data-dir", path, key_option(tmp_path, 1))
+        == 0
+    )
+    assert MARK.decode() in capsys.readouterr().out
+
+
+@needs_tools
+@pytest.mark.long
+def test_migration_from_etcd(tmp_path, monkeypatch):
+    """Not even the copy of etcd's log is in the new directory."""
+    source, new = tmp_path / "etcd", tmp_path / "new"
+    with start_etcd(source, binary=tool("etcd")) as etcd:
+        with revstore.connect(etcd.address) as client:
+            writing.fill(client)
+        etcd.kill()
+    write_log, found = MemberBuilder.write_log, []
+
+    def search_and_write(*arguments):
+        found.extend(readable_files(new))
+        write_log(*arguments)
+
+    monkeypatch.setattr(MemberBuilder, "write_log", search_and_write)
+    before = read_files(source)
+    assert run("migrate", source, "--data-dir", new, *encrypt_flags(tmp_path, 1)) == 0
+    assert found + readable_files(new) == []
+    assert read_files(source) == before
+    with revstore.open(new, layer=encrypt(tmp_path, 1)) as store:
+        assert store.get("key/59").value == secret(59)

@@ -164,3 +164,27 @@ def test_external_log_needs_the_same_key(tmp_path):
             rows = {row.key: row.value for row in client.range(prefix="")}
         assert rows == writer.expected
         assert "applied snapshot" in second.log_text
+
+
+@pytest.mark.long
+def test_backup_restores_to_an_encrypted_external_log(tmp_path):
+    """That is how such a store gets its layers; a conversion says so."""
+    with revstore.open(tmp_path / "old") as store:
+        store.put("key", secret(1))
+        store.backup(tmp_path / "backup.db")
+    flags = encrypt_flags(tmp_path, 1)
+    with (
+        running_server(fsync="off") as server,
+        PostgresCluster(tmp_path, server.url, backends=["lmdb"]) as cluster,
+    ):
+        restore = [REVSTORE, "restore", tmp_path / "backup.db", *cluster.flags, *flags]
+        subprocess.run([*restore, f"--data-dir={tmp_path}/restored"], check=True)
+        (member,) = cluster.members.values()
+        with connect(cluster.run(member, *flags)) as client:
+            assert client.get("key").value == secret(1)
+        assert member.stop() == 0
+        removal = [*flags, "--layer=none", "--convert-backend"]
+        assert "restore a backup to a new store" in cluster.refusal(member, *removal)
+        rotation = [*encrypt_flags(tmp_path, 2, 1), "--convert-backend"]
+        with connect(cluster.run(member, *rotation)) as client:
+            assert client.get("key").value == secret(1)
