@@ -114,7 +114,8 @@ class ArchivedHistory(History):
 
     def replay(self, replayer: Replayer, scratch: Path, progress: Progress) -> str:
         archive = self._archive
-        if not archive.bucket.is_remote:
+        # A cache would put plain objects on the disk of an encrypted store.
+        if not archive.bucket.is_remote or replayer.has_layers:
             return self._replay_plans(replayer, scratch, progress)
         # Keep the downloads, so that a second attempt need not repeat them.
         archive.downloads = downloads = Downloads(scratch.parent, archive.url)

@@ -250,6 +250,10 @@ class Listener(ABC):
 class Replayer(ABC):
     """A temporary store to which recorded entries are applied."""
 
+    has_layers = False
+    """True if the store that is being restored has layers, such as encryption. Write no
+    values to files of your own then."""
+
     @abstractmethod
     def load(self, backup: Path) -> None:
         """Replace the state with a backup file's.

@@ -91,6 +91,7 @@ class ScratchStore(Replayer, Closing):
         """All files are written through ``layers``."""
         self._directory = directory / "store"
         self._layers = layers
+        self.has_layers = layers is not None
         self._open = ExitStack()
         self._machine: StateMachine
 

@@ -109,6 +109,8 @@ class Repairs:
         phase = Starting(lambda: opened[0] if opened else None)
         async with serve_while_starting(self._listeners, phase, self._setup):
             await self._convert_backend()
+            # A feature may set the files aside, or join a cluster, before they are opened.
+            self._host.load_layers()
             return await self._opener.open(on_opened=opened.append)
 
     async def _convert_backend(self) -> None:

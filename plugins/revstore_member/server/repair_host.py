@@ -65,13 +65,14 @@ class ServerHost:
         self._layers: Layers | None = None
 
     def load_layers(self) -> None:
-        """Call this before each repair. Raises: ConfigError, PluginError.
+        """Call this before each start or repair. Raises: ConfigError, PluginError.
 
         With the wrong key, a repair would replace the data and lock its owner out.
         """
         path = self._settings.data_dir
         self._layers = make_layers(self._plugins, self._settings.layers)
-        with suppress(CorruptionError):  # Without a manifest, there is no way to know.
+        # Without a manifest there is no way to know, and opening reports the cause.
+        with suppress(CorruptionError, OSError):
             if manifest := find_manifest(path):
                 check_layers(path, manifest, self._layers)
 

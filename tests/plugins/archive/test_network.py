@@ -16,6 +16,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore_archive import bases, catalog, cloud, retry, worker
 from revstore_archive.archiver import Archiver
 from revstore_archive.buckets import TransientError
+from revstore_archive.downloads import Downloads
 from revstore_archive.options import open_archive
 from revstore_archive.plugin import initial_history
 from revstore_archive.segments import SegmentUploader
@@ -39,6 +40,7 @@ from tests.support.stores.archives import (
     state_of,
     wait_archived,
 )
+from tests.support.stores.layers import encrypt
 from tests.support.tls.certificates import make_identity
 
 pytestmark = pytest.mark.slow
@@ -284,6 +286,18 @@ def test_interrupted_restore_keeps_its_downloads(link, url, tmp_path, monkeypatc
     assert restored_state(url, tmp_path) == state
     assert link.count("GET", "/parts/") == before + 1
     assert not kept.exists()
+
+
+def test_restore_with_layers_keeps_no_downloads(link, url, tmp_path, monkeypatch):
+    """They would be plain, on the disk of an encrypted store."""
+    monkeypatch.delenv("TMPDIR", raising=False)
+    write(tmp_path / "data", url, "value")
+    cached = []
+    monkeypatch.setattr(Downloads, "put", lambda _, name, data: cached.append(name))
+    revstore.restore(url, tmp_path / "encrypted", layer=encrypt(tmp_path, 1))
+    assert not cached
+    revstore.restore(url, tmp_path / "plain")
+    assert cached
 
 
 def test_private_ca(minio_port, tmp_path, monkeypatch):
