@@ -32,7 +32,7 @@ TYPED_PROGRAM = """
 import revstore
 from revstore import Compare, Delete, Get, Operation, Put, Txn
 from revstore.codecs import Json, MsgPack
-from revstore.recipes import AsyncQueue, Lock, Queue
+from revstore.recipes import AsyncQueue, Lock, Queue, Registration
 
 async def work(queue: AsyncQueue[int, int]) -> int:
     async for job in queue.jobs():
@@ -57,6 +57,13 @@ store.plain.txn(success=[Put("a", object())])  # type: ignore[arg-type]
 store.txn([Compare.value("a", "=", "1")])  # type: ignore[arg-type]
 revstore.open("data", max_txn_op=5)  # type: ignore[call-overload]
 is_owner: bool = revstore.open("data", shared=True, max_txn_ops=5).is_owner
+total: int = store.plain.with_codec(Json(int)).update("a", lambda n: n + 1, default=0)
+size: int = store.transact(lambda tx: len(tx.on(store.plain).get("a", b"")))
+store.update("a", lambda old: (old or 0) + 1, guard=held.holds)
+store.update("a", lambda old: "1")  # type: ignore[arg-type, return-value]
+deleted: int = store.delete("a").deleted
+with Registration(store, "a", 1) as registration:
+    registration.put("1")  # type: ignore[arg-type]
 for event in store.plain.history():
     if event.value is not None:
         print(event.value.decode())
@@ -98,9 +105,9 @@ def programs(name: str) -> list[str]:
     return [*opening, f"{start}{library_tour()}store.close()\n"]
 
 
-def define(title: str, function: str) -> Any:
+def define(name: str, function: str) -> Any:
     """Return a function that an example defines."""
-    (code,) = (code for code in library_blocks(title) if f"def {function}" in code)
+    (code,) = (code for code in blocks(page(name)) if f"def {function}" in code)
     names = {"revstore": revstore, "Compare": revstore.Compare, "Put": revstore.Put}
     exec(code, names)
     return names[function]
@@ -144,7 +151,7 @@ def test_examples_work_on_any_store(
 def test_client_examples(server_urls: dict[str, str]) -> None:
     """The client's examples run twice, and so do a watch and the leases on it."""
     watch, *_ = library_blocks("Watch for changes")
-    leases = library_blocks("Keep a key while your program runs")
+    leases = library_blocks("Let keys expire")
     examples = [*library_blocks(CLIENT_SECTION), watch, *leases]
     assert len(examples) >= 7
     for code in examples * 2:
@@ -156,7 +163,7 @@ def test_client_examples(server_urls: dict[str, str]) -> None:
 @pytest.mark.parametrize("fate", ["acknowledged", "dropped", "applied", "applied late"])
 def test_put_once(fate: str, revstore_store: revstore.Store) -> None:
     """Whatever becomes of the first attempt, one write is made and reported."""
-    put_once = define("Retry a write safely", "put_once")
+    put_once = define("library.md", "put_once")
     attempts = count()
 
     def txn(**request: Any) -> Any:
@@ -199,9 +206,10 @@ def test_error_names() -> None:
 def test_election_and_fencing(revstore_store: revstore.Store) -> None:
     """The election runs, and a former holder's write fails whoever holds the lock."""
     store = revstore_store
-    (election,) = library_blocks("Elect a leader")
+    election = "".join(library_blocks("Elect a leader"))
     exec(election, {"store": store, "Put": revstore.Put})
-    write = define("Share a lock with etcd's clients", "write_as_holder")
+    assert store.get("schedule") is not None
+    write = define("reference/locks.md", "write_as_holder")
     created = store.put(b"job/1", b"").revision
     assert write(store, b"job/1", created)
     store.delete(b"job/1")

@@ -125,6 +125,8 @@ UNKNOWN = OutcomeUnknown(errors.Code.UNAVAILABLE, "no response")
         (errors.GuardFailedError(), False, False),
         (errors.GuardFailedError(), True, True),
         (errors.ClosedError("another store"), False, False),
+        (errors.ClosedError("a mirror"), True, True),
+        (errors.TOO_MANY_REQUESTS.fresh(), False, True),
         (UNKNOWN, False, True),
         (ExceptionGroup("", [UNKNOWN, Unavailable()]), False, True),
         (ExceptionGroup("", [UNKNOWN, KeyError()]), False, False),

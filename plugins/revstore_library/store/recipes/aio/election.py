@@ -6,10 +6,10 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, overload
 
 from revstore.common import logs
-from revstore.errors import GuardFailedError, RevstoreError, UsageError
+from revstore.errors import ClosedError, GuardFailedError, RevstoreError, UsageError
 from revstore_library.store.arguments import deadline_after
 from revstore_library.store.background import AsyncFlow
-from revstore_library.store.recipes.aio.access import RETRY_S, is_outage, wait_until
+from revstore_library.store.recipes.aio.access import RETRY_S, is_temporary, wait_until
 from revstore_library.store.recipes.aio.contender import AsyncContender, read_keys
 from revstore_library.store.recipes.aio.leadership import AsyncLeadership
 from revstore_library.store.recipes.aio.lock import AsyncLock
@@ -68,8 +68,8 @@ class AsyncElection(AsyncLock):
             await AsyncFlow.call_stoppable(work, leadership, leadership.on_lost)
             return not (leadership.lost or await contender.was_lost())
         except Exception as error:
-            is_refusal = _consists_of(error, _is_refusal_or_outage)
-            if is_refusal and (leadership.lost or await contender.was_lost()):
+            is_expected = _consists_of(error, _can_follow_loss)
+            if is_expected and (leadership.lost or await contender.was_lost()):
                 return False
             raise
         finally:
@@ -84,7 +84,7 @@ class AsyncElection(AsyncLock):
             return _consists_of(error, lambda part: isinstance(part, RevstoreError))
         if isinstance(error, CampaignCanceledError):
             return self._cancellation.is_set
-        return _consists_of(error, is_outage) and not self._store._connection.forked
+        return _consists_of(error, is_temporary) and not self._store._connection.forked
 
     async def campaign(
         self, value: str | bytes, timeout_s: float | None = None
@@ -146,8 +146,10 @@ class AsyncElection(AsyncLock):
         return observer.leaders()
 
 
-def _is_refusal_or_outage(error: BaseException) -> bool:
-    return isinstance(error, GuardFailedError | LockLostError) or is_outage(error)
+def _can_follow_loss(error: BaseException) -> bool:
+    # A callback of ``on_lost`` may have closed what the work was reading.
+    kinds = (GuardFailedError, LockLostError, ClosedError)
+    return isinstance(error, kinds) or is_temporary(error)
 
 
 def _consists_of(error: BaseException, test: Callable[[BaseException], bool]) -> bool:

@@ -9,7 +9,7 @@ from revstore import errors
 from revstore_library.store import calls
 from revstore_library.store.aio.store import AsyncStore
 from revstore_library.store.arguments import deadline_after, make_span, time_left
-from revstore_library.store.recipes.aio.access import RETRY_S, is_outage, wait_until
+from revstore_library.store.recipes.aio.access import RETRY_S, is_temporary, wait_until
 from revstore_library.store.recipes.aio.contender import (
     LOSS_CHECK_S,
     is_contender,
@@ -93,8 +93,7 @@ class AsyncObserver:
     def _can_outlast(self, error: errors.RevstoreError) -> bool:
         if self._store._connection.forked or time_left(self._deadline) == 0:
             return False
-        cause = error.__cause__ if isinstance(error, WatchCanceled) else error
-        return cause is not None and is_outage(cause)
+        return is_temporary(error)
 
 
 def find_leader(pairs: Iterable[KeyValue]) -> KeyValue | None:

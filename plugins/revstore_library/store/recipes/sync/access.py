@@ -82,6 +82,13 @@ def is_outage(error: BaseException) -> bool:
     return isinstance(error, errors.Unavailable) and not is_closed
 
 
+def is_temporary(error: BaseException) -> bool:
+    """Return whether a recipe that runs indefinitely should pause, and try again."""
+    if isinstance(error, WatchCanceled):
+        return error.__cause__ is not None and is_temporary(error.__cause__)
+    return is_outage(error) or error == errors.TOO_MANY_REQUESTS
+
+
 def wait_until(condition: Callable[[], bool], timeout_s: float | None) -> bool:
     """Poll a condition that takes no request; return False on timeout."""
     deadline = deadline_after(timeout_s)

@@ -7,12 +7,12 @@ from collections.abc import Callable, Generator
 from typing import overload
 
 from revstore.common import logs
-from revstore.errors import GuardFailedError, RevstoreError, UsageError
+from revstore.errors import ClosedError, GuardFailedError, RevstoreError, UsageError
 from revstore_library.store.arguments import deadline_after
 from revstore_library.store.background import Flow
 from revstore_library.store.recipes.cancellation import CampaignCanceledError
 from revstore_library.store.recipes.lock_lost import LockLostError, lock_name
-from revstore_library.store.recipes.sync.access import RETRY_S, is_outage, wait_until
+from revstore_library.store.recipes.sync.access import RETRY_S, is_temporary, wait_until
 from revstore_library.store.recipes.sync.contender import Contender, read_keys
 from revstore_library.store.recipes.sync.leadership import Leadership
 from revstore_library.store.recipes.sync.lock import Lock
@@ -69,8 +69,8 @@ class Election(Lock):
             Flow.call_stoppable(work, leadership, leadership.on_lost)
             return not (leadership.lost or contender.was_lost())
         except Exception as error:
-            is_refusal = _consists_of(error, _is_refusal_or_outage)
-            if is_refusal and (leadership.lost or contender.was_lost()):
+            is_expected = _consists_of(error, _can_follow_loss)
+            if is_expected and (leadership.lost or contender.was_lost()):
                 return False
             raise
         finally:
@@ -85,7 +85,7 @@ class Election(Lock):
             return _consists_of(error, lambda part: isinstance(part, RevstoreError))
         if isinstance(error, CampaignCanceledError):
             return self._cancellation.is_set
-        return _consists_of(error, is_outage) and not self._store._connection.forked
+        return _consists_of(error, is_temporary) and not self._store._connection.forked
 
     def campaign(self, value: str | bytes, timeout_s: float | None = None) -> bool:
         """Wait to become the leader; return False on timeout.
@@ -141,8 +141,10 @@ class Election(Lock):
         return observer.leaders()
 
 
-def _is_refusal_or_outage(error: BaseException) -> bool:
-    return isinstance(error, GuardFailedError | LockLostError) or is_outage(error)
+def _can_follow_loss(error: BaseException) -> bool:
+    # A callback of ``on_lost`` may have closed what the work was reading.
+    kinds = (GuardFailedError, LockLostError, ClosedError)
+    return isinstance(error, kinds) or is_temporary(error)
 
 
 def _consists_of(error: BaseException, test: Callable[[BaseException], bool]) -> bool:
