@@ -1,6 +1,7 @@
 """pytest fixtures; add ``pytest_plugins = ["revstore.testing"]`` to conftest.py.
 
 None of them is a coroutine, so they work with any plugin that runs asyncio tests.
+A test may import this module before pytest loads it, hence PYTEST_DONT_REWRITE.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The guide to controllers works as typed, and its controller survives failures."""
 
 import os
+import re
 import shutil
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -43,6 +45,23 @@ def test_its_test_passes(folder):
     """The controller runs embedded, with the fixtures of ``revstore.testing``."""
     (folder / "test_controller.py").write_text(program(section(PAGE, "Test it")))
     assert "1 passed" in run_python("-m", "pytest", "-W", "error", cwd=folder)
+
+
+@pytest.mark.slow
+def test_without_asyncio(revstore_store, revstore_expire_leases):
+    """Changed as the page says, it ends its loop with each term, and leads again."""
+    code = re.sub(r"async |await |(aio\.)?Async", "", program(opening(PAGE)))
+    first = "state = mirror.snapshot()"
+    names = {"Store": object}
+    exec(code.replace(first, f"leadership.on_lost(mirror.close); {first}"), names)
+    store = revstore_store
+    with ThreadPoolExecutor() as pool, store:
+        controller = pool.submit(names["control"], store, "ada")
+        for key in ("app/jobs/first", "app/jobs/second"):
+            revstore_expire_leases(store)
+            store.put(key, "")
+            wait_for(lambda key=key: store.get(key).value, key)
+    controller.result()
 
 
 @pytest.mark.slow
