@@ -2,6 +2,7 @@
 
 Each keyspace is a database, each batch a write transaction, and each view a read
 transaction. LMDB rejects the empty key, so the keys keep their keyspace's prefix.
+That also pads them: LMDB can fail to split a page that has keys of under 5 bytes.
 """
 
 from __future__ import annotations
