@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from revstore.cli.main import main
 from revstore_conformance.checks import run_check
 from revstore_conformance.harness import Subject, find
 from revstore_conformance.verdict import Verdict
@@ -73,6 +74,14 @@ def test_every_check_has_a_fault():
 def test_hidden_destination_is_not_run(run):
     """The suite does not pass what it cannot see."""
     assert run(faulty("Opaque"), "changes_are_stored").verdict is Verdict.NOT_RUN
+
+
+def test_flag_names_a_new_destination_each_time(tmp_path):
+    """A listener for a service gets its location from the command line."""
+    command = ["conformance", "run", "archive", "--check", "works_in_a_member"]
+    assert main([*command, "--option", f"archive={tmp_path.as_uri()}/{{store}}"]) == 0
+    assert [path.name[:11] for path in tmp_path.iterdir()] == ["conformance"]
+    assert main([*command, "--option", "archiv=x"]) != 0
 
 
 def test_listener_of_entries_gets_its_own_checks(run):

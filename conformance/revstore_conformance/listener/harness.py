@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
-from zlib import crc32
 
 from revstore.errors import UsageError
 from revstore.interfaces.changes import ChangeListener
@@ -35,11 +34,7 @@ class ListenerHarness(PluginUnderTest):
         name, path = self.plugin.name, directory / "destination"
         is_url = "URL" in self.plugin.flags[name].metavar
         values = {name: path.as_uri() if is_url else str(path), **self.plugin_options()}
-        store = f"s{crc32(bytes(directory)):08x}"
-        return {
-            flag: value.replace("{store}", store) if isinstance(value, str) else value
-            for flag, value in values.items()
-        }
+        return self.locate(values, directory)
 
     def create(self, directory: Path) -> Listener:
         listener: Listener = self.plugin.factory(self.values(directory))

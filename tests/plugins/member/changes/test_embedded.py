@@ -235,12 +235,15 @@ def test_directory_that_went_back_starts_over(path, tmp_path, probe, later_write
     assert probe.pairs == expected
 
 
-def test_another_store_starts_over(probe):
+def test_another_store_starts_over(tmp_path, probe):
     """Stores with the same settings and the same last write are told apart."""
-    with revstore.open(":memory:", probe=probe) as store:
-        store.put("k", "v")
-    revstore.open(":memory:", probe=probe).close()
-    assert (probe.starts[1:], probe.pairs) == ([("diverged", 1)], {})
+    for name in ("first", "second"):
+        with revstore.open(tmp_path / name) as store:
+            store.put(name, "")
+            store.put("k", "v")
+        revstore.open(tmp_path / name, probe=probe).close()
+    assert probe.starts == [("new", 3), ("diverged", 3)]
+    assert probe.pairs == {b"second": b"", b"k": b"v"}
 
 
 def test_bad_cursor_is_reported(probe, caplog):

@@ -14,7 +14,7 @@ from tests.plugins.member.changes.probe import (
     wait_for_feed,
 )
 from tests.support.cluster import Cluster
-from tests.support.server import start_server
+from tests.support.server import SEGMENT_BYTES, start_server
 
 pytestmark = pytest.mark.slow
 
@@ -71,8 +71,10 @@ def test_cluster(tmp_path):
             leader.kill()
             cluster.leader()
             client.delete("gone")
-            for number in range(40):
-                client.put(f"k{number}", "v")
+            # A log is purged in whole segments, so the first writes fill two.
+            for number in range(60):
+                size = SEGMENT_BYTES // 4 if number < 9 else 1
+                client.put(f"k{number}", bytes(size))
             expected = history(client)
             last = expected[-1][0]
             for feed in (shared, *(tmp_path / f"{each.name}.db" for each in others)):
