@@ -136,6 +136,12 @@ class Replay:
             path, handle = place / "(unnamed)", self.files.open_unnamed(place)
         elif self.files.is_dir(place):
             return OpenFile(place)
+        elif self.files.inode(place) is None and re.search(
+            "O_RDONLY(?!.*O_CREAT)", flags
+        ):
+            return OpenFile(
+                place
+            )  # Another thread removed it before this call returned.
         else:
             is_new = "O_CREAT" in flags and self.files.inode(place) is None
             path, handle = place, self.files.open(place, create=is_new)

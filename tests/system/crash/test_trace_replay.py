@@ -34,6 +34,22 @@ def test_descriptor_reused_before_close_returns(tmp_path: Path, position: int) -
     assert replay.files.after_cut(EVERYTHING).contents(root)["new"] == b"data"
 
 
+def test_file_removed_before_a_reader_returns(tmp_path: Path) -> None:
+    """The order of the two threads' calls is no sign of an unseen write."""
+    path, trace = quote(tmp_path / "root" / "file"), tmp_path / "trace"
+    lines = [
+        f"1 openat(AT_FDCWD, {path}, O_WRONLY|O_CREAT, 0644) = 7",
+        f"1 openat(AT_FDCWD, {path}, O_RDONLY <unfinished ...>",
+        f"2 unlink({path}) = 0",
+        "1 <... openat resumed>) = 8",
+    ]
+    trace.write_text("\n".join(lines))
+    replay = Replay(tmp_path / "root")
+    for call in parse_trace(trace):
+        replay.apply(call)
+    assert replay.files.contents(tmp_path / "root") == {}
+
+
 PATH = quote("/root/file")
 CHANGES = (
     f"openat(AT_FDCWD, {PATH}, O_WRONLY|O_CREAT, 0644",
