@@ -1,6 +1,6 @@
 """Correct plugins that are remote, slow or wrapped, which the suite must not blame."""
 
-import time
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,11 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     engine_options: dict[str, Any] = {}
     location: str = ""
     """Stands for a bucket or a database."""
-    delay_s: float = 0.0
+    waits: bool = False
+
+
+MAY_RETURN = threading.Event()
+"""Ends the slow call of a backend that waits."""
 
 
 def place(directory, options):
@@ -23,7 +27,8 @@ def place(directory, options):
 
 
 def make_backend(directory, keyspaces, options):
-    time.sleep(options.delay_s)
+    if options.waits:
+        MAY_RETURN.wait()
     return PluginManager().make_backend(
         options.engine, place(directory, options), keyspaces, options.engine_options
     )

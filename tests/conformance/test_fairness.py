@@ -1,6 +1,7 @@
 """The suite judges a plugin as a member finds it, and blames the right cause."""
 
-import time
+import threading
+from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 import revstore
 from revstore.errors import ConfigError
 from revstore.plugin import PluginManager
+from revstore_conformance import deadline
 from revstore_conformance.checks import run_check
 from revstore_conformance.deadline import run_with_deadline
 from revstore_conformance.harness import Subject
@@ -15,6 +17,12 @@ from revstore_conformance.verdict import Verdict
 from tests.conformance import outside_plugins
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def forget_hangs(monkeypatch):
+    """A hang shortens the time limit of a plugin's later checks."""
+    monkeypatch.setattr("revstore_conformance.harness._hung_plugins", set())
 
 
 def run(root, check, kind="backend", call_timeout_s=0.0, **options):
@@ -121,21 +129,39 @@ def test_log_must_agree_with_its_descriptor_on_persistence(tmp_path):
 
 
 def test_slow_call_can_be_given_time(tmp_path):
-    """The report says how, and its command repeats the limit."""
-    late = run(tmp_path / "1", "longest_key", call_timeout_s=0.05, delay_s=3)
+    """The report says how, and a hang does not shorten the limit that was set."""
+    outside_plugins.MAY_RETURN.clear()
+    try:
+        late = run(tmp_path, "longest_key", call_timeout_s=0.05, waits=True)
+    finally:
+        outside_plugins.MAY_RETURN.set()
     assert late.verdict is Verdict.FAIL
     assert "raise --call-timeout" in late.explanation.cause
     assert "--call-timeout 0.05" in late.explanation.replay
-    patient = run(tmp_path / "2", "longest_key", call_timeout_s=600, delay_s=0.2)
-    assert patient.verdict is Verdict.PASS
+    module = outside_plugins.__name__
+    patient = Subject(kind="backend", module=module, name="outside", call_timeout_s=600)
+    harness = patient.harness(tmp_path)
+    assert harness.child_timeout_s > harness.call_timeout_s == 600
 
 
-def test_many_slow_calls_are_not_one_hung_call():
-    """Each call of a loop has the whole time limit."""
+def test_many_slow_calls_are_not_one_hung_call(monkeypatch):
+    """Each call of a loop has the whole time limit. Here it lasts for three samples."""
+    sampled = threading.Barrier(2)
     suite = {"__name__": "revstore_conformance.fake"}
-    exec("def check(call):\n    for _ in range(150): call()", suite)
+    exec("def check(call):\n    for _ in range(100): call()", suite)
 
     def call():
-        time.sleep(0.01)
+        for _ in range(3):
+            sampled.wait()
 
-    assert run_with_deadline(lambda: suite["check"](call), 0.3) is None
+    def is_busy():
+        with suppress(threading.BrokenBarrierError):
+            sampled.wait()
+        return False
+
+    def check():
+        suite["check"](call)
+        sampled.abort()
+
+    monkeypatch.setattr(deadline, "is_busy", is_busy)
+    assert run_with_deadline(check, 0.02) is None
