@@ -66,4 +66,4 @@ def _example_installed() -> Iterator[None]:
             yield
 
 
-command = suite_command("base-class", suite, targets=TARGETS, duration=2.5)
+command = suite_command("base-class", suite, targets=TARGETS, duration=2)

@@ -40,7 +40,7 @@ def test_fault_is_caught(name, tmp_path):
     """The check of the fault's clause fails."""
     check, clause = FAULTS[name]
     if FAULTS[name] == TREES and kernels.status() != kernels.IN_USE:
-        pytest.skip("LMDB lends trees only with the kernels")
+        pytest.skip("needs the kernels")
     outcome = run(name, check, tmp_path)
     assert (outcome.verdict, outcome.clauses) == (Verdict.FAIL, (clause,))
 
