@@ -1,4 +1,4 @@
-"""A configuration service in which every instance caches the latest settings.
+"""A configuration service in which every instance mirrors the latest settings.
 
     pip install fastapi uvicorn
     STORE=http://127.0.0.1:2379 uvicorn config_service:app
@@ -10,72 +10,36 @@ closes the store only after all responses have finished.
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from fastapi import FastAPI, HTTPException, Response
 
 import revstore.aio
-from revstore import KeyValue, WatchCanceled
-from revstore.aio import AsyncTypedStore, AsyncWatcher
+from revstore.aio import AsyncMirror, AsyncStore, AsyncTypedStore
 from revstore.codecs import Json
+from revstore.errors import CodecError
 
 Settings = dict[str, str | int | bool]
-PREFIX = "config/"
 
-cache: dict[str, KeyValue[Settings]] = {}
-"""The latest settings for each service."""
+CATCH_UP_S = 5
 
 
-def open_store() -> revstore.aio.AsyncOpening[AsyncTypedStore[Settings]]:
+def open_store() -> AbstractAsyncContextManager[AsyncStore]:
     """Open a directory, or connect to a server or cluster."""
-    codec = Json[Settings](Settings)
     if "STORE" in os.environ:
-        return revstore.aio.connect(os.environ["STORE"], codec=codec)
-    return revstore.aio.open("config", codec=codec)
-
-
-async def mirror(store: AsyncTypedStore[Settings], ready: asyncio.Event) -> None:
-    """Keep ``cache`` in sync with the store."""
-    while True:
-        # Start the watch before reading, so that no event is missed in between.
-        async with store.watch(prefix=PREFIX) as watcher:
-            pairs = {
-                pair.key.decode().removeprefix(PREFIX): pair
-                async for pair in store.range(prefix=PREFIX)
-            }
-            cache.clear()
-            cache.update(pairs)
-            ready.set()
-            try:
-                await apply_events(watcher)
-            except WatchCanceled:
-                # The events we missed while disconnected were compacted; start over.
-                continue
-
-
-async def apply_events(watcher: AsyncWatcher[Settings]) -> None:
-    """Update ``cache`` until the watch ends."""
-    async for event in watcher:
-        name = event.key.decode().removeprefix(PREFIX)
-        if event.type == "put":
-            cache[name] = event.kv
-        else:
-            cache.pop(name, None)
+        return revstore.aio.connect(os.environ["STORE"])
+    return revstore.aio.open("config")
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
-    """Keep the store open while the service runs."""
-    async with open_store() as store, asyncio.TaskGroup() as tasks:
-        app.state.store = store
-        ready = asyncio.Event()
-        task = tasks.create_task(mirror(store, ready))
-        await ready.wait()
-        yield
-        task.cancel()
+    """Keep the store open, and its settings mirrored, while the service runs."""
+    async with open_store() as store:
+        app.state.config = config = store.namespace("config/", Json[Settings](Settings))
+        async with config.mirror() as app.state.mirror:
+            yield
 
 
 app = FastAPI(lifespan=lifespan)
@@ -83,18 +47,43 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/{service}")
 async def read(service: str, response: Response) -> Settings:
-    """Return a service's settings; the ETag is their revision."""
-    if service not in cache:
+    """Return a service's settings from memory; the ETag is their revision."""
+    mirror: AsyncMirror[Settings] = app.state.mirror
+    if not mirror.in_sync:
+        raise HTTPException(503, "this instance has lost touch with the store")
+    try:
+        pair = mirror.get(service)
+    except CodecError as error:
+        # With this revision, a PUT can repair them.
+        etag = {"ETag": str(error.revision)}
+        raise HTTPException(500, "the stored settings are invalid", etag) from error
+    if pair is None:
         raise HTTPException(404, f"no settings for {service}")
-    response.headers["ETag"] = str(cache[service].mod_revision)
-    return cache[service].value
+    response.headers["ETag"] = str(pair.mod_revision)
+    return pair.value
 
 
 @app.put("/{service}")
 async def write(service: str, settings: Settings, if_revision: int = 0) -> int:
     """Replace a service's settings if they are still at ``if_revision``."""
-    store: AsyncTypedStore[Settings] = app.state.store
-    result = await store.replace(PREFIX + service, settings, if_revision=if_revision)
+    config: AsyncTypedStore[Settings] = app.state.config
+    result = await config.replace(service, settings, if_revision=if_revision)
     if result is None:
         raise HTTPException(409, "the settings have changed; read them again")
+    await show(result.revision)
     return result.revision
+
+
+@app.patch("/{service}")
+async def merge(service: str, changes: Settings) -> Settings:
+    """Change some of a service's settings, and keep what others write meanwhile."""
+    config: AsyncTypedStore[Settings] = app.state.config
+    settings = await config.update(service, lambda old: (old or {}) | changes)
+    await show()
+    return settings
+
+
+async def show(revision: int | None = None) -> None:
+    """Let the writer's next read see its write; a mirror that lags longer answers 503."""
+    mirror: AsyncMirror[Settings] = app.state.mirror
+    await mirror.wait(revision, timeout_s=CATCH_UP_S)

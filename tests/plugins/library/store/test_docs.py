@@ -64,6 +64,11 @@ store.update("a", lambda old: "1")  # type: ignore[arg-type, return-value]
 deleted: int = store.delete("a").deleted
 with Registration(store, "a", 1) as registration:
     registration.put("1")  # type: ignore[arg-type]
+with store.namespace("a/").mirror() as mirror:
+    numbers: list[int | None] = [pair.value for pair in mirror.snapshot()]
+names = store.namespace("b/", Json(str)).mirror()
+upper = [change.new.value.upper() for change in names.changes() if change.new]
+store.plain.namespace("c/", Json(int)).put("a", "1")  # type: ignore[arg-type]
 for event in store.plain.history():
     if event.value is not None:
         print(event.value.decode())
@@ -74,11 +79,19 @@ from config_service import app
 with TestClient(app) as web:
     revision = web.put("/mail", json={"port": 25}).json()
     assert web.put("/mail", json={"port": 26}).status_code == 409
-    while (response := web.get("/mail")).status_code == 404:
-        pass
+    response = web.get("/mail")
     assert response.json() == {"port": 25}
     assert response.headers["etag"] == str(revision)
     assert web.put(f"/mail?if_revision={revision}", json={"port": 26}).status_code == 200
+    web.portal.call(app.state.config.plain.put, "bad", "[]")
+    assert web.patch("/mail", json={"tls": True}).status_code == 200
+    assert web.get("/mail").json() == {"port": 26, "tls": True}
+    assert (response := web.get("/bad")).status_code == 500
+    web.put(f"/bad?if_revision={response.headers['etag']}", json={})
+    assert web.get("/bad").json() == {}
+    assert web.get("/none").status_code == 404
+    web.portal.call(app.state.mirror.close)
+    assert web.get("/mail").status_code == 503
 """
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import threading
+from contextlib import ExitStack
 
 import pytest
 
@@ -10,10 +11,12 @@ import revstore
 import revstore.aio
 from revstore import Delete, Put
 from revstore.codecs import Json, MsgPack
-from revstore.errors import ClosedError, CodecError, UsageError
+from revstore.errors import ApiError, ClosedError, CodecError, UsageError
 from revstore_library.embedded import feeds
 from tests.support.process import wait_for
 from tests.support.programs import run_python
+from tests.support.server import start_server
+from tests.support.sharer import Sharer
 
 WAIT_S = 30.0
 FORK = """
@@ -262,3 +265,53 @@ def test_a_forked_child_is_refused(tmp_path):
     """No thread updates its copy. Closing that leaves the parent's mirror alone."""
     output = run_python("-W", "ignore", "-c", FORK, cwd=tmp_path)
     assert "after the fork False\nTrue b'a'" in output
+
+
+@pytest.mark.slow
+def test_a_takeover(tmp_path):
+    """An attached process's mirror goes on when that process becomes the owner."""
+    with (
+        Sharer(tmp_path / "data") as owner,
+        revstore.open(tmp_path / "data", shared=True) as store,
+        store.mirror() as mirror,
+    ):
+        assert mirror.wait(store.put("a", "1").revision, timeout_s=WAIT_S)
+        owner.kill()
+        wait_for(lambda: store.is_owner, "the takeover")
+        store.put("b", "2")
+        assert mirror.wait(timeout_s=WAIT_S)
+        assert values(mirror.snapshot()) == {"a": b"1", "b": b"2"}
+
+
+@pytest.mark.slow
+def test_permissions(tmp_path):
+    """Its prefix is all that a mirror needs, and it recovers from losing that."""
+    with (
+        start_server("memory", tmp_path / "data", bcrypt_cost=4) as server,
+        ExitStack() as stack,
+    ):
+
+        def connect(user):
+            client = revstore.connect(server.url, user=user, password="secret")
+            return stack.enter_context(client)
+
+        admin = stack.enter_context(revstore.connect(server.url)).auth
+        for name in "root", "app":
+            admin.add_user(name, "secret")
+            admin.add_role(name)
+            admin.grant_role(name, name)
+        admin.grant_permission("app", "READ", prefix="app/")
+        admin.enable()
+        root, app = connect("root"), connect("app")
+        with pytest.raises(ApiError, match="permission denied"):
+            app.mirror()
+        mirror = stack.enter_context(app.namespace("app/").mirror())
+        assert mirror.wait(root.put("app/a", "1").revision, timeout_s=WAIT_S)
+        root.auth.revoke_role("app", "app")
+        root.put("app/b", "2")
+        wait_for(lambda: mirror.error, "the refusal")
+        assert not mirror.in_sync
+        assert values(mirror.snapshot()) == {"a": b"1"}
+        root.auth.grant_role("app", "app")
+        assert mirror.wait(timeout_s=WAIT_S)
+        assert (len(mirror.snapshot()), mirror.in_sync, mirror.error) == (2, True, None)
