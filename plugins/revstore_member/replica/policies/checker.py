@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 
 from revstore.common.native import SimpleQueue, Thread, get_ident, get_within, monotonic
-from revstore.common.prefixes import prefix_end
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.interfaces.policy import (
@@ -28,7 +27,7 @@ from revstore.interfaces.policy import (
 from revstore_member.replica.policies.forecast import Effect, Forecast, StillCounting
 from revstore_member.replica.policies.meter import FIRST_KEY
 from revstore_member.replica.policies.operations import Branch
-from revstore_member.replica.policies.prefix_set import PrefixSet
+from revstore_member.replica.policies.prefix_set import PrefixSet, end_of
 from revstore_member.replica.policies.review import Review
 from revstore_member.state.mvcc.reads.view import ReadTxn
 from revstore_member.state.mvcc.rows.records import decode_kv
@@ -176,10 +175,10 @@ class _Reader(StoreReader):
     def items(
         self, prefix: bytes, limit: int, start: bytes = b""
     ) -> list[tuple[bytes, bytes]]:
-        first, end = max(prefix, start, FIRST_KEY), prefix_end(prefix)
+        first = max(prefix, start, FIRST_KEY)
         if not first.startswith(prefix) or limit <= 0:
             return []
-        rows = self._read_rows(first, None if end == b"\0" else end, int(limit))
+        rows = self._read_rows(first, end_of(prefix), int(limit))
         return [(pair.key, pair.value) for pair in map(decode_kv, rows)]
 
     def added(self) -> Mapping[bytes, PrefixSize]:

@@ -9,27 +9,34 @@ Invariants:
 3. A count reads each page at the ``revision`` of that moment, and events correct the part
    that it has passed. It therefore holds no compaction back, however long it takes.
 4. History does not count.
+5. The meter never lags for long, because writes to all prefixes would wait for it. It
+   does not follow a huge deletion key by key, but counts the affected prefixes again.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
+from operator import attrgetter
 
 import msgspec
 
-from revstore.common.prefixes import prefix_end
 from revstore.common.steps import Steps, advance
 from revstore.interfaces.policy import PrefixSize
 from revstore.types import Event
-from revstore_member.replica.policies.prefix_set import PrefixSet
+from revstore_member.replica.policies.prefix_set import PrefixSet, end_of
 from revstore_member.replica.scheduler import MakeChore
 from revstore_member.state.mvcc.reads.view import View
 from revstore_member.state.mvcc.rows.records import decode_version, pair_size
 from revstore_member.state.mvcc.store import Store
 
 STEP_EVENTS = 1024
+LOOKUPS_MAX = 20_000
+"""The deleted rows that are read for one batch of events."""
+LAG_MAX_S = 0.5
+"""How long the meter waits for the events of a range deletion."""
 FIRST_KEY = b"\0"
 """The empty key is a placeholder that no client can write."""
 
@@ -64,6 +71,9 @@ class PrefixMeter:
         self.revision = self._store.history_revision
         self.view = self._store.view(self.revision)
         """The store as of ``revision``."""
+        self._taken_revision = self.revision
+        """The last one whose events are in the totals or in the backlog."""
+        self._lagging_since: float | None = None
         self.totals = {}
         self._counts = {}
         self._start_counts()
@@ -78,12 +88,50 @@ class PrefixMeter:
 
     def follow(self, events: Sequence[Event]) -> None:
         """Take the events up to the store's ``history_revision``. Raises: StorageError."""
-        if not events:
+        if self._taken_revision > self._store.history_revision:
+            self._overtake_deletions()
             return
-        if not self._prefixes.prefixes:
-            events = ()
-        revision = self._store.history_revision
-        steps = self._add_events(events, revision, self._store.view(revision))
+        if events and events[0].revision <= self._taken_revision:
+            taken = bisect_right(
+                events, self._taken_revision, key=attrgetter("revision")
+            )
+            events = events[taken:]
+        if events:
+            self._take(events, self._store.history_revision, set())
+
+    def tick(self, now: float) -> None:
+        """Raises: StorageError."""
+        if not self._store.expanding:
+            self._lagging_since = None
+        elif self._lagging_since is None:
+            self._lagging_since = now
+        elif now - self._lagging_since >= LAG_MAX_S:
+            self._overtake_deletions()
+
+    def _overtake_deletions(self) -> None:
+        """Take the events that the watchers get only after a range deletion's own."""
+        store, taken = self._store, self._taken_revision
+        # The events up to ``history_revision`` are on their way to ``follow``.
+        if not store.history_revision <= taken < store.revision:
+            return
+        stale = {
+            prefix
+            for tombstone in store.layers.tombstones
+            if taken < tombstone.revision <= store.revision
+            for prefix in self._prefixes.prefixes
+            if tombstone.overlaps(prefix, end_of(prefix))
+        }
+        # No flush begins while there is a range tombstone.
+        overlay = store.layers.active
+        first = overlay.find_position(taken + 1)
+        end = overlay.find_position(store.revision + 1)
+        self._take(overlay.events[first:end], store.revision, stale)
+
+    def _take(self, events: Sequence[Event], revision: int, stale: set[bytes]) -> None:
+        """``stale`` has the prefixes whose changes may not all be among the events."""
+        self._taken_revision = revision
+        wanted = events if self._prefixes.prefixes else ()
+        steps = self._add_events(wanted, revision, self._store.view(revision), stale)
         if not self._backlog:
             if not advance(steps):
                 return
@@ -111,8 +159,7 @@ class PrefixMeter:
         """The prefixes take turns, so that a small one does not wait for a large one."""
         prefix = next(iter(self._counts))
         count = self._counts.pop(prefix)
-        end = prefix_end(prefix)
-        rows, resume = self.view.page(count.position, None if end == b"\0" else end)
+        rows, resume = self.view.page(count.position, end_of(prefix))
         size = _plus(count.size, len(rows), sum(map(pair_size, rows)))
         if resume is None:
             self.totals[prefix] = size
@@ -120,7 +167,7 @@ class PrefixMeter:
             self._counts[prefix] = _Count(resume, size)
 
     def _add_events(
-        self, events: Sequence[Event], revision: int, view: View
+        self, events: Sequence[Event], revision: int, view: View, stale: set[bytes]
     ) -> Steps[None]:
         """Move on to a revision. The sizes change only in the last step."""
         changes: dict[bytes, PrefixSize] = {}
@@ -128,14 +175,20 @@ class PrefixMeter:
         sizes: dict[bytes, int] = {}
 
         sizes_revision = 0
+        lookups = 0
         prefixes_of = self._prefixes.of
         for number, event in enumerate(events, 1):
             if not number % STEP_EVENTS:
                 yield
             key = event.key
             prefixes = prefixes_of(key)
-            if not prefixes or not key or event.revision <= self.revision:
+            if not prefixes or not key:
                 continue
+            if event.deleted and event.prev is None:
+                lookups += 1
+                if lookups > LOOKUPS_MAX:
+                    stale.update(prefixes)
+                    continue
             if event.revision != sizes_revision:
                 sizes, sizes_revision = {}, event.revision
             old = sizes[key] if key in sizes else self._size_before(event)
@@ -148,6 +201,11 @@ class PrefixMeter:
                     changes[prefix] = _plus(change, bool(new) - bool(old), new - old)
         for prefix, change in changes.items():
             self._add(prefix, change)
+        for prefix in stale:
+            self.totals.pop(prefix, None)
+            self._counts.pop(prefix, None)
+        if stale:
+            self._start_counts()
         self.revision = revision
         self.view = view
 

@@ -167,6 +167,8 @@ class Policies(Component):
             queue.wake()  # Its window may have room again.
 
     def tick(self, now: float) -> None:
+        if not self._lifecycle.installing:
+            self.meter.tick(now)
         for queue in self.queues:
             queue.tick(now)
 

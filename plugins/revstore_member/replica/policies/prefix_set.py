@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from revstore.common.prefixes import prefix_end
 from revstore.interfaces.policy import DeleteOperation
 
 
@@ -24,3 +25,9 @@ class PrefixSet:
         if not delete.end:
             return bool(self.of(delete.key))
         return any(map(delete.touches, self.prefixes))
+
+
+def end_of(prefix: bytes) -> bytes | None:
+    """Return the first key after those with a prefix, or None if there is none."""
+    end = prefix_end(prefix)
+    return None if end == b"\0" else end

@@ -141,6 +141,7 @@ def random_write(random):
 def test_one_member_never_overshoots_and_counts_exactly(start, mode, seed, monkeypatch):
     """Writes overlap with each other, with flushes and with compactions."""
     monkeypatch.setattr(meter, "STEP_EVENTS", 3)
+    monkeypatch.setattr(meter, "LOOKUPS_MAX", seed)
     monkeypatch.setattr(write, "PREV_BYTES_MAX", 50)
     random = Random(seed)
     member = start(mode=mode, flush_events=20)
@@ -239,6 +240,37 @@ def test_write_right_after_a_large_deletion_finds_the_room(start):
     assert isinstance(*member.finish(call), bytes)
     member.settle()
     assert member.replica.policies.meter.totals == {b"p/": PrefixSize(1, 5)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_huge_deletion_holds_up_no_other_prefix(start, seed, monkeypatch):
+    """Its events are long in coming, while the window of other writes fills up."""
+    monkeypatch.setattr(policy_queue, "WINDOW_PUTS", 5)
+    random = Random(seed)
+    member = start(backend="lmdb")
+    replica = member.replica
+    prefixes = (b"big/", b"big/000", b"later/", b"p/", b"p/q/")
+    fill(member, b"big/", 3000)
+    fill(member, b"later/", 3000)
+    for prefix in prefixes:
+        member.set_quota(prefix, keys=10_000)
+    member.advance(6)
+    expansion = replica.applier._expansion
+    expand, expansion.step = expansion.step, lambda: False
+    for prefix in (b"big/", b"later/"):
+        assert member.takes_deletion(prefix + b"000100", prefix + b"002900")
+        for number in range(20):
+            assert member.takes(b"p/%d" % number, bytes(random.randrange(99)))
+            assert member.takes(prefix + b"%06d" % random.randrange(3000), b"new")
+            member.finish(member.begin(*random_write(random)))
+    assert len(replica.store.layers.tombstones) == 2
+    expansion.step = expand
+    expansion.start()
+    assert member.takes(b"p/last")
+    member.advance(1)
+    assert not replica.store.expanding
+    assert replica.policies.meter.totals == {p: true_size(replica, p) for p in prefixes}
 
 
 def put_request(key, value=b""):
