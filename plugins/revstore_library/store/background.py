@@ -82,16 +82,23 @@ class AsyncFlow:
         The function is cancelled then, and has ended when this returns.
         """
         task = asyncio.create_task(AsyncFlow.call(function, argument))
-        # A second cancellation would interrupt the function's cleanup.
-        on_stop(lambda: task.cancelling() or task.cancel())
+        # Not ``task.cancelling()``, which also counts the function's own timeouts.
+        is_stopped = False
+
+        def stop() -> None:
+            nonlocal is_stopped
+            if not is_stopped:  # A second cancellation would interrupt its cleanup.
+                is_stopped = True
+                task.cancel()
+
+        on_stop(stop)
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:
-            if not task.cancelling():
-                task.cancel()
+            stop()
             await asyncio.wait([task])
             raise
-        if not (task.cancelled() and task.cancelling()):
+        if not (is_stopped and task.cancelled()):
             task.result()
 
 

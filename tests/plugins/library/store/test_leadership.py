@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import count
 
 import pytest
@@ -18,6 +18,7 @@ from revstore.recipes import (
     LockLostError,
     Registration,
 )
+from revstore_library.store.background import AsyncFlow
 from tests.plugins.library.store.stores import (
     as_async,
     as_function,
@@ -110,6 +111,23 @@ async def test_coroutine_is_cancelled(revstore_async_store, cause):
     await asyncio.wait([running])
     assert running.cancelled() if cause == "task" else running.result() is None
     assert cause == "close" or await has_keys(store, 0)
+
+
+async def test_stop_during_a_timeout():
+    """The work is cancelled even if one of its own timeouts is just cancelling it."""
+    stops = []
+
+    async def work(_):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    stops[0]()
+        await asyncio.sleep(0)
+        pytest.fail("the work went on")
+
+    await AsyncFlow.call_stoppable(work, None, stops.append)
 
 
 UNKNOWN = OutcomeUnknown(errors.Code.UNAVAILABLE, "no response")
@@ -216,6 +234,17 @@ def test_observer_outlasts_a_compaction(revstore_store):
     assert [pair.value for pair in election.observe(timeout_s=0)] == [b"b"]
     store.close()
     assert list(leaders) == []
+
+
+def test_restored_key_does_not_revive_a_term(revstore_store):
+    """A handle that knows of its loss stays deposed, whatever the store says."""
+    leadership = Election(revstore_store, "e").lead("a")
+    key_exists = leadership.holds
+    # The renewals end as in an outage, while the store keeps the key.
+    (lease_id,) = revstore_store.leases()
+    revstore_store._connection.known_leases.note_ended(lease_id)
+    assert revstore_store.txn([key_exists])
+    assert not revstore_store.txn([leadership.holds])
 
 
 def test_wait_lost(revstore_store, revstore_expire_leases):

@@ -124,8 +124,9 @@ class AsyncElection(AsyncLock):
     def cancel(self) -> None:
         """Withdraw this candidate for good; safe in any thread or signal handler.
 
-        Within about half a second, campaigns raise CampaignCanceledError, and ``run``
-        and ``observe`` end. A handle is ``lost``, but leads until it is released.
+        Campaigns raise CampaignCanceledError, and ``run`` and ``observe`` end. That
+        takes half a second, and in an outage the timeouts of their last calls. A
+        handle is ``lost``, but leads until it is released.
         """
         self._cancellation.set()
 
