@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,15 +41,11 @@ MEMORY = ":memory:"
 RECORD_VARIABLE = "REVSTORE_RECORD"
 """``revstore bench record`` sets it to the file that it expects samples in."""
 ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
-TUNABLE = {
-    field.name: field.type
-    for field in msgspec.structs.fields(MemberSettings)
-    if field.name
-    not in ("data_dir", "backend", "wal", "consensus", "certificate_users")
-    and field.name not in ("policies", "authenticator", "layers")
-    and field.name not in ("listener_flags", "deployment")
+TUNABLE = frozenset(MemberSettings.__struct_fields__) - {
+    *("data_dir", "backend", "wal", "consensus", "certificate_users"),
+    *("policies", "authenticator", "layers", "listener_flags", "deployment"),
 }
-"""The settings that a program may change, with their types."""
+"""The settings that a program may change."""
 CHOICES = {
     "auto_compaction_mode": ("periodic", "revision"),
     "initial_cluster_state": ("new", "existing"),
@@ -267,7 +264,7 @@ def _retention(given: str | float, by_revision: bool) -> float:
         raise UsageError(f"{invalid}: revision mode expects a number of revisions")
     try:
         amount = parse_seconds(given) if isinstance(given, str) else given
-        msgspec.convert(amount, TUNABLE[RETENTION])
+        msgspec.convert(amount, setting_types()[RETENTION])
     except (ValueError, msgspec.ValidationError) as exc:
         raise UsageError(f"{invalid}: {exc}") from None
     is_bare_time = not by_revision and not isinstance(given, str)
@@ -279,8 +276,15 @@ def _retention(given: str | float, by_revision: bool) -> float:
     return amount
 
 
+@cache
+def setting_types() -> dict[str, Any]:
+    """Evaluating the annotations takes a millisecond, which most programs can skip."""
+    fields = msgspec.structs.fields(MemberSettings)
+    return {field.name: field.type for field in fields if field.name in TUNABLE}
+
+
 def _take_listener_flags(settings: dict[str, Any]) -> dict[str, Any]:
-    if settings.keys() <= TUNABLE.keys():
+    if settings.keys() <= TUNABLE:
         return {}
     from revstore.plugin.listeners import take_listener_flags
 
@@ -302,7 +306,7 @@ def _check(settings: Mapping[str, Any]) -> None:
             "there is no read-only mode; to use a store from several processes, open it "
             "with shared=True in each, or use 'revstore serve' and revstore.connect"
         )
-    unknown = settings.keys() - TUNABLE.keys()
+    unknown = settings.keys() - TUNABLE
     if unknown:
         raise UsageError(
             f"unknown setting {', '.join(sorted(unknown))}; "
@@ -315,6 +319,6 @@ def _check(settings: Mapping[str, Any]) -> None:
             choices = " or ".join(map(repr, CHOICES[setting]))
             raise UsageError(f"{setting}={value!r} is invalid: expected {choices}")
         try:
-            msgspec.convert(value, TUNABLE[setting])
+            msgspec.convert(value, setting_types()[setting])
         except msgspec.ValidationError as exc:
             raise UsageError(f"{setting}={value!r} is invalid: {exc}") from None

@@ -26,7 +26,7 @@ from revstore import (
 from revstore.aio import AsyncStore
 from revstore.codecs import Json, MsgPack, Pickle, Text
 from revstore.errors import Unavailable, UsageError
-from revstore_library.embedded.settings import TUNABLE
+from revstore_library.embedded.settings import setting_types
 from tests.plugins.library.store.stores import Open, make_recipe
 from tests.support.library import get_value
 
@@ -579,7 +579,7 @@ async def test_backup_and_restore(store: AsyncStore, tmp_path: Path) -> None:
 
 def test_invalid_settings_are_rejected(tmp_path: Path) -> None:
     """``open`` and ``connect`` check all numeric options before creating anything."""
-    numbers = {name for name, kind in TUNABLE.items() if "Meta" in repr(kind)}
+    numbers = {name for name, kind in setting_types().items() if "Meta" in repr(kind)}
     assert len(numbers) > 15
     for name in {"timeout_s", *numbers}:
         for invalid in (-1, math.nan, "7"):
