@@ -22,7 +22,7 @@ import psutil
 
 import revstore
 from tests.support.etcd import start_etcd, tool
-from tests.support.server import start_server
+from tests.support.server import ServerProcess, start_server
 
 KINDS = ("embedded", "server", "etcd")
 VALUE = bytes(100)
@@ -55,6 +55,7 @@ def open_store(kind: str) -> Iterator[tuple[revstore.Store, Executor, int]]:
             with store, ThreadPoolExecutor(WRITERS) as threads:
                 yield store, threads, 0
             return
+        server: ServerProcess
         if kind == "etcd":
             server = start_etcd(data, binary=tool("etcd"), max_txn_ops=LOAD_KEYS)
         else:
@@ -64,19 +65,22 @@ def open_store(kind: str) -> Iterator[tuple[revstore.Store, Executor, int]]:
             yield client, processes, server.pid
 
 
-def measure_start(store: revstore.Store, keys: int, server_pid: int) -> str:
+def start_mirror(store: revstore.Store, keys: int, server_pid: int) -> revstore.Mirror:
+    """Mirror the first keys, and print what that has cost."""
+
     def read_clocks() -> tuple[float, float, float]:
         server_s = sum(psutil.Process(server_pid).cpu_times()[:2]) if server_pid else 0
         return time.monotonic(), time.process_time(), server_s
 
     before = read_clocks()
-    with store.mirror(end=key(keys)) as mirror:
-        wall_s, own_s, server_s = map(sub, read_clocks(), before)
-        assert len(mirror.snapshot()) == keys
-    return (
-        f"start with {keys:>9,} keys: {wall_s:5.2f} s; CPU for each key: "
+    mirror = store.mirror(end=key(keys))
+    wall_s, own_s, server_s = map(sub, read_clocks(), before)
+    assert len(mirror.snapshot()) == keys
+    click.echo(
+        f"  start with {keys:>9,} keys: {wall_s:5.2f} s; CPU for each key: "
         f"{own_s / keys * 1e6:.1f} us here, {server_s / keys * 1e6:.1f} us in a server"
     )
+    return mirror
 
 
 def write(
@@ -130,7 +134,7 @@ def measure_lag(
 
 @click.command()
 @click.option("--keys", default=1_000_000, show_default=True)
-@click.option("--seconds", default=6.0, show_default=True, help="Of each kind of load.")
+@click.option("--seconds", default=5.0, show_default=True, help="Of each kind of load.")
 @click.option("--kind", "kinds", type=click.Choice(KINDS), multiple=True, default=KINDS)
 def main(keys: int, seconds: float, kinds: tuple[str, ...]) -> None:
     """Start mirrors of a quarter, a half and all of the keys, and saturate the last."""
@@ -140,9 +144,9 @@ def main(keys: int, seconds: float, kinds: tuple[str, ...]) -> None:
             for first in range(0, keys, LOAD_KEYS):
                 numbers = range(first, min(first + LOAD_KEYS, keys))
                 store.put_many(dict.fromkeys(map(key, numbers), VALUE))
-            for size in (keys // 4, keys // 2, keys):
-                click.echo(f"  {measure_start(store, size, server_pid)}")
-            with store.mirror() as mirror:
+            for size in (keys // 4, keys // 2):
+                start_mirror(store, size, server_pid).close()
+            with start_mirror(store, keys, server_pid) as mirror:
                 mirror.wait()
                 for batch in (1, 128):
                     click.echo(

@@ -139,8 +139,10 @@ class Observer:
 
 
 def watched_member(cluster, client):
-    stream = client._connection.inner.owner.resources.streams[True]
-    url = wait_for(lambda: stream._current, "a stream").url
+    streams = client._connection.inner.owner.resources.streams.values()
+    url = wait_for(lambda: [s._current for s in streams if s._current], "a stream")[
+        0
+    ].url
     return cluster.members[cluster.urls.index(url)]
 
 
