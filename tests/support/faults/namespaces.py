@@ -50,6 +50,9 @@ class Network:
 
     def __exit__(self, *_: object) -> None:
         for host in self._hosts:
+            # A namespace ends only with its last socket, and until then its link
+            # would keep the next network from using that name.
+            _run(f"ip link del {self._veth(host)}")
             _run(f"ip netns del {self.namespace(host)}")
         _run(f"ip link del {self._name}")
 
