@@ -96,7 +96,10 @@ def test_layers_change_whole(tmpfs_path, long_run, backend, old, new):
         disk.dump(root, cut)
         manifest = read_manifest(cut / "data")
         stage = manifest.get("switching"), f"{manifest.get('layers')}"
-        if stage in stages and not long_run and random.random() > SHORT_SHARE / 2:
+        # Files are most at risk while they move.
+        is_moving = any(cut.rglob(".incoming/*"))
+        share = 1 if long_run else SHORT_SHARE * (4 if is_moving else 0.25)
+        if stage in stages and random.random() > share:
             continue
         stages.add(stage)
         remove_marker(cut / "data")

@@ -13,7 +13,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from revstore.common.platform import sync_directory
+from revstore.common.platform import sync_directory, sync_file
 from revstore_member.replica.startup.manifest import INCOMING, STAGED
 
 
@@ -25,15 +25,30 @@ def move_in(place: Path, delete_old: Callable[[], None]) -> None:
     staged, incoming = place / STAGED, place / INCOMING
     if staged.is_dir():
         delete_old()
+        for kept in filter(Path.is_dir, (place / p.name for p in staged.iterdir())):
+            shutil.rmtree(kept)
         staged.rename(incoming)
     if not incoming.is_dir():
         return
     sync_directory(place)  # Or a crash could make the next attempt delete new files.
-    for path in sorted(incoming.iterdir()):
-        if (target := place / path.name).is_dir():
-            shutil.rmtree(target)
-        path.rename(target)
+    # A power failure may keep just half of a rename between two directories. So each
+    # file is durable in its new place before it leaves the old one.
+    _link_contents(incoming, place)
+    shutil.rmtree(incoming)
     sync_directory(place)
-    sync_directory(incoming)
-    incoming.rmdir()
-    sync_directory(place)
+
+
+def _link_contents(source: Path, target: Path) -> None:
+    for path in sorted(source.iterdir()):
+        new = target / path.name
+        if path.is_dir():
+            new.mkdir(exist_ok=True)
+            _link_contents(path, new)
+            continue
+        new.unlink(missing_ok=True)
+        try:
+            new.hardlink_to(path)
+        except OSError:  # Some file systems have no hard links.
+            with open(shutil.copy(path, new), "rb") as copy:
+                sync_file(copy.fileno())
+    sync_directory(target)
