@@ -71,7 +71,18 @@ member: description=odd,dc=example
 dn: cn=admins,dc=example
 objectClass: groupOfNames
 member: description=odd,dc=example
+
+dn: cn=empty,dc=example
+objectClass: organizationalRole
+
+dn: ou=moved,dc=example
+objectClass: referral
+objectClass: extensibleObject
+ref: ldap://127.0.0.1:1/dc=other
 """
+
+
+running_slapd = runpy.run_path(f"{TEMPLATE}/tests/conftest.py")["running_slapd"]
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +94,6 @@ def directory(tmp_path_factory):
     secure, plain = free_ports(2)
     urls = [f"ldaps://{host}:{secure}", f"ldaps://127.0.0.1:{secure}"]
     urls.append(f"ldap://127.0.0.1:{plain}")
-    running_slapd = runpy.run_path(f"{TEMPLATE}/tests/conftest.py")["running_slapd"]
     settings = SETTINGS.format(*authority.key_pair("slapd"))
     with running_slapd(folder, urls, settings, ENTRIES) as process:
         options = {"url": urls[1], "ca_file": authority.path("ca.crt")}
@@ -141,6 +151,15 @@ def test_ambiguous_name_is_refused(make):
     assert authenticator.authenticate("twin", PASSWORD) is None
 
 
+def test_ambiguous_name_is_refused_if_only_one_account_is_sent(make, tmp_path):
+    """A directory may limit a search to one entry, so that nobody lists its accounts."""
+    url = f"ldap://127.0.0.1:{free_ports(1)[0]}"
+    with running_slapd(tmp_path, [url], "sizelimit 1", ENTRIES):
+        authenticator = make(url=url, unsafe_no_tls=True, filter="(description={name})")
+        assert authenticator.authenticate("odd", PASSWORD)
+        assert authenticator.authenticate("twin", PASSWORD) is None
+
+
 def test_first_group_names_the_user(make):
     """An account outside all groups is refused, and a missing group is an error."""
     groups = {"admins": "cn=admins,dc=example", "staff": STAFF}
@@ -151,6 +170,26 @@ def test_first_group_names_the_user(make):
     assert authenticator.authenticate("bob", PASSWORD) is None
     with pytest.raises(Unavailable, match="noSuchObject"):
         make(groups={"a": "cn=typo,dc=example"}).authenticate("alice", PASSWORD)
+
+
+def test_empty_group_locks_nobody_out(make):
+    """Its entry has no attribute ``member``, which a comparison reports as an error."""
+    authenticator = make(groups={"admins": "cn=empty,dc=example", "staff": STAFF})
+    assert authenticator.authenticate("alice", PASSWORD).user == "staff"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"base_dn": "ou=moved,dc=example"},
+        {"groups": {"guests": "cn=a,ou=moved,dc=example", "staff": STAFF}},
+    ],
+    ids=["accounts", "group"],
+)
+def test_referral_is_no_answer(make, options):
+    """It must not look like a wrong password, or like a group without the account."""
+    with pytest.raises(Unavailable, match="referral"):
+        make(**options).authenticate("alice", PASSWORD)
 
 
 def test_wrong_search_password_is_not_the_callers_fault(make):

@@ -10,7 +10,11 @@ from contextlib import suppress
 from typing import Any
 
 import ldap3
-from ldap3.core.exceptions import LDAPException, LDAPInvalidCredentialsResult
+from ldap3.core.exceptions import (
+    LDAPException,
+    LDAPInvalidCredentialsResult,
+    LDAPNoSuchAttributeResult,
+)
 from ldap3.utils.conv import escape_bytes
 
 from revstore.errors import ConfigError, Unavailable
@@ -97,6 +101,8 @@ class LdapAuthenticator(Authenticator):
         # With every byte escaped, no name is a wildcard or a part of the filter.
         query = options.filter.replace("{name}", escape_bytes(name.encode()))
         connection.search(options.base_dn, query, attributes=[options.user_attribute])
+        if self._outcome(connection, "success", "sizeLimitExceeded") != "success":
+            return None  # There are more accounts than the directory has sent.
         accounts = [r for r in connection.response if r["type"] == "searchResEntry"]
         if len(accounts) != 1:
             return None
@@ -104,11 +110,27 @@ class LdapAuthenticator(Authenticator):
         dn = accounts[0]["dn"]
         users = accounts[0]["raw_attributes"].get(options.user_attribute) or []
         for user, group in options.groups.items():
-            if connection.compare(group, "member", dn.encode()):
+            if self._is_member(connection, dn, group):
                 return Identity(user=user, name=dn)
         if options.groups or len(users) != 1:
             return None
         return Identity(user=users[0].decode(), name=dn)
+
+    def _is_member(self, connection: Any, dn: str, group: str) -> bool:
+        try:
+            connection.compare(group, "member", dn.encode())
+        except LDAPNoSuchAttributeResult:
+            return False  # The group is empty.
+        return self._outcome(connection, "compareTrue", "compareFalse") == "compareTrue"
+
+    def _outcome(self, connection: Any, *expected: str) -> str:
+        """ldap3 raises nothing for a referral, or for a search that was cut short."""
+        outcome: str = connection.result["description"]
+        if outcome not in expected:
+            raise Unavailable(
+                f"{self._options.url}: the directory's answer is {outcome}"
+            )
+        return outcome
 
     def _accepts(self, connection: Any, dn: str, password: str) -> bool:
         connection.authentication = ldap3.SIMPLE
