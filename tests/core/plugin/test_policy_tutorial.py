@@ -64,6 +64,13 @@ def test_server_enforces_it(tmp_path):
         client.delete(prefix="/")
 
 
+def test_lease_is_no_way_around_it():
+    """The end of a lease deletes its keys, and no policy is asked about that."""
+    program = PROGRAM.replace('store.put("/freeze", "")', "")
+    program = program.replace('"blue"', '"blue", ttl_s=60')
+    assert "refused by policy" in run_command(sys.executable, "-c", program)
+
+
 def test_installing_does_not_enable_it():
     """Without the keyword, the same program is refused nothing."""
     program = re.sub(r", policy=.*}}", "", PROGRAM)

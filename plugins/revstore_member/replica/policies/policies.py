@@ -266,5 +266,11 @@ class Policies(Component):
 
 
 def _check_prefixes(name: str, prefixes: object) -> None:
-    if not isinstance(prefixes, Sequence) or set(map(type, prefixes)) - {bytes}:
+    # A lone empty prefix would pass for a sequence without any, and cover no key.
+    is_text = isinstance(prefixes, bytes | str)
+    if (
+        is_text
+        or not isinstance(prefixes, Sequence)
+        or set(map(type, prefixes)) - {bytes}
+    ):
         raise PluginError(f"policy {name!r}: prefixes must be a sequence of bytes")

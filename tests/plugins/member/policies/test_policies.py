@@ -319,7 +319,7 @@ def test_refused_write_costs_neither_an_alarm_nor_history(start, when_full):
         assert member.replica.store.compact_revision > compacted
 
 
-@pytest.mark.parametrize("prefixes", [b"p/", "p/", ["p/"], None])
+@pytest.mark.parametrize("prefixes", [b"p/", b"", "p/", "", ["p/"], None])
 def test_invalid_prefixes_stop_the_start(start, prefixes):
     """Such a policy would cover nothing."""
     rule = Rule(prefixes=prefixes)
