@@ -29,6 +29,7 @@ from revstore.proto.v3lock_pb2 import (
 from revstore_member.api.procedures import (
     Caller,
     ClientGoneError,
+    Identify,
     OnFailure,
     procedure_method,
 )
@@ -42,9 +43,11 @@ NO_LEADER = ApiError(Code.UNKNOWN, "election: no leader")
 LEADER_MISSING = ApiError(Code.UNKNOWN, '"leader" field must be provided')
 
 
-def methods(table: ServiceTable, on_failure: OnFailure) -> list[Method]:
+def methods(
+    table: ServiceTable, identify: Identify, on_failure: OnFailure
+) -> list[Method]:
     """Build both services on top of the methods in ``table``."""
-    method = partial(procedure_method, table, on_failure)
+    method = partial(procedure_method, table, identify, on_failure)
     return [
         method("/v3lockpb.Lock/Lock", _lock),
         method("/v3lockpb.Lock/Unlock", _unlock),

@@ -10,6 +10,8 @@ Invariants:
 2. Any other wait raises ``ClientGoneError`` once the client has disconnected.
 3. As in etcd, errors from nested calls are returned with code UNKNOWN. The exception is
    ``LOGIN_REQUIRED``, whose code makes the client try again.
+4. A procedure outlasts the token of an outside login, as a watch does. Otherwise a
+   contender that has waited for long could neither win nor remove its key.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ from revstore_member.api.inprocess import DirectStream, invoke, open_stream
 from revstore_member.api.messages import NESTED, message_types, stream_method
 from revstore_member.api.stream_access import LOGIN_REQUIRED
 from revstore_member.api.watch import WATCH
+from revstore_member.state.auth.info import AdmittedMetadata, AuthInfo, OutsideLogin
 from revstore_member.state.requests import parse
 
 _log = logs.get(__name__)
@@ -58,6 +61,8 @@ Procedure = Callable[["Caller", Any], Coroutine[None, None, Message | None]]
 """Returns the response, or None if it streams its responses."""
 OnFailure = Callable[[str, Call, ApiError], None]
 """Gets a procedure's path, its call, and its error with the original code."""
+Identify = Callable[[Mapping[str, str]], AuthInfo | None]
+"""Returns the identity in a call's metadata, if it has a valid one."""
 
 
 class ClientGoneError(Exception):
@@ -65,7 +70,11 @@ class ClientGoneError(Exception):
 
 
 def procedure_method(
-    table: ServiceTable, on_failure: OnFailure, path: str, procedure: Procedure
+    table: ServiceTable,
+    identify: Identify,
+    on_failure: OnFailure,
+    path: str,
+    procedure: Procedure,
 ) -> Method:
     """Return a service table entry that runs a procedure against ``table``.
 
@@ -74,7 +83,7 @@ def procedure_method(
     """
     request_type = message_types(path)[0]
     report = partial(on_failure, path)
-    return stream_method(path, Caller, table, request_type, procedure, report)
+    return stream_method(path, Caller, table, identify, request_type, procedure, report)
 
 
 @dataclass(eq=False)
@@ -82,11 +91,13 @@ class Caller(StreamHandler):
     """Runs a procedure on behalf of one client."""
 
     table: ServiceTable
+    identify: Identify
     request_type: type[Message]
     procedure: Procedure
     on_failure: Callable[[Call, ApiError], None]
     stream: Stream
     disconnected: bool = False
+    _outside: OutsideLogin | None = None
     _suspended: Coroutine[None, None, Message | None] | None = None
     """The coroutine, unless it is currently running or has finished."""
 
@@ -136,6 +147,8 @@ class Caller(StreamHandler):
         except ApiError as error:
             self.stream.fail(error)
             return
+        if info := self.identify(self.stream.metadata()):
+            self._outside = info.outside
         self._suspended = self.procedure(self, request)
         self._resume()
 
@@ -147,7 +160,8 @@ class Caller(StreamHandler):
         self._resume()
 
     def _metadata(self) -> Mapping[str, str]:
-        return {**self.stream.metadata(), NESTED: "true"}
+        metadata = {**self.stream.metadata(), NESTED: "true"}
+        return AdmittedMetadata(metadata, self._outside) if self._outside else metadata
 
     def _resume(self, _: object = None) -> None:
         coroutine, self._suspended = self._suspended, None

@@ -100,7 +100,7 @@ def build_table(
     table.add(methods)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     on_failure = replica.events.call_failed.notify
-    table.add(concurrency.methods(table.without_gate(), on_failure))
+    table.add(concurrency.methods(table.without_gate(), replica.auth.peek, on_failure))
     table.add(extra)
     if reflect:
         table.add(reflection.methods(list(table)))

@@ -16,8 +16,9 @@ from revstore_member.state.auth.info import AuthInfo, OutsideLogin
 from revstore_member.state.auth.permissions import UserPermissions
 
 LOGIN_REQUIRED = ApiError(errors.Code.UNAVAILABLE, errors.USER_EMPTY.message)
-"""Ends a stream that began before authentication was enabled. After UNAVAILABLE, clients
-log in and resume their watches; after any other code, etcd's Go client gives up."""
+"""Ends a stream that began before authentication was enabled, or that needs a new token
+for an outside login. After UNAVAILABLE, clients log in and resume their watches; after any
+other code, etcd's Go client gives up."""
 
 Check = Callable[[AuthInfo | None], None]
 """Raises ApiError if a user lacks a permission."""
@@ -52,7 +53,13 @@ class StreamAccess:
         if not self._replica.auth.enabled:
             self._began_unchecked = True
             return None
-        info = self._replica.authenticate(self._stream.metadata())
+        try:
+            info = self._replica.authenticate(self._stream.metadata())
+        except ApiError:
+            # Its token expires even while it is in use, and a stream cannot get another.
+            if self._outside:
+                raise LOGIN_REQUIRED.fresh() from None
+            raise
         if info is not None:
             self._user = info.username
             self._outside = info.outside

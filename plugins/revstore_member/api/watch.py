@@ -115,6 +115,9 @@ class WatchHandler(StreamHandler):
             info = self._access.identify()
             self._replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
+            if exc == LOGIN_REQUIRED:
+                self._fail(exc)
+                return
             self._replica.events.call_failed.notify(WATCH, self._stream, exc)
             self._watch.reject(status_text(exc))
             return

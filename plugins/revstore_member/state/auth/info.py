@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from revstore import errors
@@ -25,6 +27,20 @@ class AuthInfo(msgspec.Struct, frozen=True, gc=False):
     revision: int
     outside: OutsideLogin | None = None
     """Known from the token only, and never when an entry is applied."""
+
+
+class AdmittedMetadata(dict[str, str]):
+    """The metadata of a call that the member makes for an open call of an outside login.
+
+    No use extends such a login's token, and a lock may wait for longer than it lives.
+    This is a type rather than a key, so that no client can send it.
+    """
+
+    __slots__ = ("login",)
+
+    def __init__(self, metadata: Mapping[str, str], login: OutsideLogin) -> None:
+        super().__init__(metadata)
+        self.login = login
 
 
 class _OutsideEntry(msgspec.Struct, frozen=True):

@@ -24,7 +24,12 @@ from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.types import ApplyResult
 from revstore_member.state.auth import passwords, permissions, roles
 from revstore_member.state.auth.checks import AUTH_STATUS, AuthChecks
-from revstore_member.state.auth.info import AuthInfo, OutsideLogin, decode_outside_login
+from revstore_member.state.auth.info import (
+    AdmittedMetadata,
+    AuthInfo,
+    OutsideLogin,
+    decode_outside_login,
+)
 from revstore_member.state.auth.permissions import OPEN_END, ROOT
 from revstore_member.state.auth.state import AuthState
 from revstore_member.state.auth.token_kinds import make_tokens
@@ -146,7 +151,10 @@ class AuthStore(AuthChecks):
         token = get_token(metadata)
         if token is None:
             return self._certificate_user(metadata)
-        info = self.tokens.find(token, self._state.revision)
+        if type(metadata) is AdmittedMetadata:
+            info = self._admitted_user(metadata.login)
+        else:
+            info = self.tokens.find(token, self._state.revision)
         if info is None:
             raise errors.INVALID_AUTH_TOKEN.fresh()
         return info
@@ -158,6 +166,8 @@ class AuthStore(AuthChecks):
         token = get_token(metadata)
         if token is None:
             return self._certificate_user(metadata)
+        if type(metadata) is AdmittedMetadata:
+            return self._admitted_user(metadata.login)
         try:
             return self.tokens.peek(token, self._state.revision)
         except errors.ApiError:
@@ -167,6 +177,11 @@ class AuthStore(AuthChecks):
         """Like ``peek``, for the caller's name or ""."""
         info = self.peek(metadata)
         return info.username if info else ""
+
+    def _admitted_user(self, login: OutsideLogin) -> AuthInfo | None:
+        if self.outside_refusal(login):
+            return None
+        return AuthInfo(login.user, self._state.revision, login)
 
     def _certificate_user(self, metadata: Mapping[str, str]) -> AuthInfo | None:
         name = metadata.get(CERTIFICATE_NAME, self._default_user)

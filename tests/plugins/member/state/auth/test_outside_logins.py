@@ -11,7 +11,7 @@ import pytest
 from revstore import errors
 from revstore.errors import ApiError, Unavailable
 from revstore.interfaces.authenticator import TEXT_BYTES_MAX, Authenticator, Identity
-from revstore.proto import raft_internal_pb2, rpc_pb2
+from revstore.proto import raft_internal_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from revstore_features.security.security_log import SecurityLog
 from revstore_member.api.messages import message_types
 from revstore_member.api.outside_login import (
@@ -21,6 +21,7 @@ from revstore_member.api.outside_login import (
     OutsideLogins,
 )
 from revstore_member.api.service import build_table
+from revstore_member.api.stream_access import LOGIN_REQUIRED
 from revstore_member.state.auth.info import (
     OutsideLogin,
     decode_outside_login,
@@ -242,6 +243,58 @@ def test_token_expires_although_it_is_used(member):
     member.advance(1.5)
     assert member.error_of(ann) == errors.INVALID_AUTH_TOKEN
     assert member.error_of(local) is None
+
+
+@pytest.mark.parametrize("ending", ["wins", "leaves", "gets root", "loses its role"])
+@pytest.mark.parametrize(
+    ("path", "message"),
+    [
+        ("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest),
+        ("/v3electionpb.Election/Campaign", v3election_pb2.CampaignRequest),
+    ],
+    ids=["lock", "campaign"],
+)
+def test_contender_outlasts_its_token(tmp_path, auth_token, ending, path, message):
+    """Otherwise its key would stay, and win for a client that has been told it failed."""
+    with closing(Member(tmp_path / "data")) as member:
+        member.prepare(auth_token=auth_token)
+        ann = member.try_login("ann")
+        for lease in (1, 2):
+            member.ok(
+                "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=999), ann
+            )
+        member.ok("KV/Put", rpc_pb2.PutRequest(key=b"l/1", lease=1), ann)
+        contender = member.stream(path, message(name=b"l", lease=2), metadata=ann)
+        member.advance(301)  # Both kinds of token have expired by then.
+        assert member.error_of(ann) == errors.INVALID_AUTH_TOKEN
+        assert not contender.closed
+
+        if ending == "leaves":
+            contender.cancel()
+        elif ending == "gets root":
+            member.admin("UserGrantRole", user="ann", role="root")
+        elif ending == "loses its role":
+            member.admin("UserRevokeRole", name="ann", role="all")
+        revocation = rpc_pb2.LeaseRevokeRequest(ID=1)
+        member.ok("Lease/LeaseRevoke", revocation, member.login("root"))
+        member.advance(1)
+        if ending == "leaves":
+            assert member.replica.store.get(b"l/2") is None
+        else:
+            assert contender.closed
+            assert (contender.error is None) == (ending == "wins"), contender.error
+
+
+def test_stream_with_an_expired_token_asks_for_a_login(member):
+    """etcd's Go client opens all watches on one stream, and retries no rejected one."""
+    watch = rpc_pb2.WatchRequest(create_request={"key": b"k"})
+    ann = member.try_login("ann")
+    stream = member.stream("Watch/Watch", watch, metadata=ann)
+    member.advance(TTL_S + 1)
+    assert not stream.closed
+    stream.push(watch.SerializeToString())
+    member.settle()
+    assert stream.error == LOGIN_REQUIRED
 
 
 def test_token_ends_with_its_user(member):
