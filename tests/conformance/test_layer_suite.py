@@ -37,6 +37,7 @@ def run(subject, check, path, timeout_s=60.0):
     return outcome
 
 
+@pytest.mark.sample("*-Y-0?")
 @pytest.mark.parametrize(("name", "check", "clause"), FAULTS)
 def test_planted_fault(name, check, clause, tmp_path):
     """The check fails with the right clause, and not because the plugin crashed."""
@@ -62,6 +63,7 @@ def test_encrypt_passes(check, tmp_path):
     assert outcome.verdict is Verdict.PASS, outcome.explanation
 
 
+@pytest.mark.sample(*set(CHECKS) - {"in_a_member"})
 @pytest.mark.parametrize("check", CHECKS)
 def test_template_passes(check, tmp_path):
     """It does not claim to conceal anything."""

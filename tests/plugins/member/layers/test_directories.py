@@ -75,6 +75,7 @@ def test_add_rotate_and_remove(path, tmp_path, backend):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_backends_change_with_and_without_their_layers(path, tmp_path):
     """The memory backend keeps its data in the snapshot inbox."""
     expected = create(path, "")
