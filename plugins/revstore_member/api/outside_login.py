@@ -160,7 +160,8 @@ class OutsideLogins:
             reply_with(replica, call, result)
 
         if not call.cancelled():
-            entry = encode_outside_login(outside, replica.auth.tokens.make_prefix())
+            prefix = replica.auth.tokens.make_prefix()
+            entry = encode_outside_login(outside, prefix, replica.auth.wall_now())
             done = on_success(call, on_applied)
             replica.propose(Tag.AUTHENTICATE, entry.SerializeToString(), entry, done)
 

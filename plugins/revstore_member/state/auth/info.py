@@ -46,23 +46,25 @@ class AdmittedMetadata(dict[str, str]):
 class _OutsideEntry(msgspec.Struct, frozen=True):
     login: OutsideLogin
     token_prefix: str
+    wall_time: float
+    """When the password was accepted. A member may apply the entry much later."""
 
 
 def encode_outside_login(
-    login: OutsideLogin, token_prefix: str
+    login: OutsideLogin, token_prefix: str, wall_time: float
 ) -> raft_internal_pb2.InternalAuthenticateRequest:
     """Return the entry: an Authenticate request without a name (docs/design/auth.md)."""
     # No log shows ``password``, whereas etcd logs the ``simple_token`` of this entry.
-    details = msgspec.json.encode(_OutsideEntry(login, token_prefix))
+    details = msgspec.json.encode(_OutsideEntry(login, token_prefix, wall_time))
     return raft_internal_pb2.InternalAuthenticateRequest(password=details.decode())
 
 
 def decode_outside_login(
     request: raft_internal_pb2.InternalAuthenticateRequest,
-) -> tuple[OutsideLogin, str]:
-    """Return an entry's login and its token's prefix. Raises: AUTH_FAILED."""
+) -> tuple[OutsideLogin, str, float]:
+    """Return an entry's login, its token's prefix and its time. Raises: AUTH_FAILED."""
     try:
         entry = msgspec.json.decode(request.password, type=_OutsideEntry)
     except (msgspec.DecodeError, RecursionError):
         raise errors.AUTH_FAILED.fresh() from None
-    return entry.login, entry.token_prefix
+    return entry.login, entry.token_prefix, entry.wall_time

@@ -96,6 +96,7 @@ class AuthStore(AuthChecks):
         """Callbacks by owner, called at once after a change that may reduce access."""
         self.role_listed: Observers[[str]] = Observers()
         """A role was added or deleted. An observer must not raise."""
+        self.wall_now = wall_now
         self.tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
         super().__init__(AuthState(store))
 
@@ -263,12 +264,15 @@ class AuthStore(AuthChecks):
         if self.password_check(name).hashed is None:
             if name:
                 raise errors.AUTH_FAILED.fresh()
-            outside, prefix = decode_outside_login(request)
+            outside, prefix, wall_time = decode_outside_login(request)
             if self.outside_refusal(outside):
                 raise errors.AUTH_FAILED.fresh()
             name = outside.user
         index, revision = self._state.store.applied_index, self._state.revision
         token = self.tokens.assign(name, prefix, index, revision, outside)
+        if outside is not None:
+            # A restart or a catch-up must not revive the token of a closed account.
+            self.tokens.shorten(token, max(0.0, self.wall_now() - wall_time))
         return _reply(rpc_pb2.AuthenticateResponse(token=token))
 
     def apply_user_add(self, request: rpc_pb2.AuthUserAddRequest) -> ApplyResult:

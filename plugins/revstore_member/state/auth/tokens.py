@@ -56,6 +56,9 @@ class TokenProvider(ABC):
         """Like ``find``, but the token does not count as used."""
         return self.find(token, revision)
 
+    def shorten(self, token: str, by_s: float) -> None:  # noqa: B027 - optional
+        """Let a token that was just assigned expire earlier, if it is stored here."""
+
     def invalidate_user(self, username: str) -> None:  # noqa: B027 - optional
         """Invalidate a user's tokens."""
 
@@ -135,6 +138,9 @@ class SimpleTokens(TokenProvider):
         if entry is None or entry.deadline <= self._clock.now():
             return None
         return AuthInfo(entry.info.username, revision, entry.info.outside)
+
+    def shorten(self, token: str, by_s: float) -> None:
+        self._tokens[token].deadline -= by_s
 
     def _drop_expired(self, now: float) -> None:
         tokens = self._tokens

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from revstore import errors
@@ -137,7 +139,9 @@ def test_outside_token_ends_everywhere_when_its_user_gets_root(
     leader.request("Auth/UserAdd", add)
     enable_auth(leader)
     root = log_in(cluster, "a")
-    entry = encode_outside_login(OutsideLogin("ann", "uid=ann", False), "a" * 16)
+    entry = encode_outside_login(
+        OutsideLogin("ann", "uid=ann", False), "a" * 16, time.time()
+    )
     results = leader.propose(Tag.AUTHENTICATE, entry)
     cluster.advance(0.2)
     ann = {"token": r.AuthenticateResponse.FromString(results[0].body).token}

@@ -230,8 +230,26 @@ def test_root_granted_later(tmp_path, auth_token, allows_root):
 def test_root_granted_before_the_login_is_applied(member):
     """Each member judges the entry by the state in which it is applied."""
     member.admin("UserGrantRole", user="ann", role="root")
-    entry = encode_outside_login(OutsideLogin("ann", "uid=ann", False), "a" * 16)
+    entry = encode_outside_login(OutsideLogin("ann", "uid=ann", False), "a" * 16, 0.0)
     assert member.wait(member.propose(Tag.AUTHENTICATE, entry)) == errors.AUTH_FAILED
+
+
+@pytest.mark.parametrize(
+    ("age_s", "left_s"), [(-90, TTL_S), (0, TTL_S), (6, TTL_S - 6), (90, 0)]
+)
+def test_late_entry_gives_only_the_rest_of_the_time(member, age_s, left_s):
+    """A restart applies entries again, and so does a member that catches up."""
+    auth = member.replica.auth
+    auth.wall_now = lambda: 10_000.0
+    login = OutsideLogin("ann", "uid=ann", False)
+    entry = encode_outside_login(login, "a" * 16, 10_000 - age_s)
+    result = member.wait(member.propose(Tag.AUTHENTICATE, entry))
+    token = rpc_pb2.AuthenticateResponse.FromString(result.body).token
+    if left_s:
+        member.advance(left_s - 0.5)
+        assert member.error_of({"token": token}) is None
+        member.advance(1)
+    assert member.error_of({"token": token}) == errors.INVALID_AUTH_TOKEN
 
 
 def test_token_expires_although_it_is_used(member):
@@ -376,9 +394,9 @@ def test_entry_shows_nothing_to_a_member_that_does_not_know_it():
     """Such a member sees no user to log in, and no token to log."""
     login = OutsideLogin("ann", 'cn="\u00e9",\\x', False)
     prefix = "a" * 16
-    entry = encode_outside_login(login, prefix)
+    entry = encode_outside_login(login, prefix, 5.0)
     assert (entry.name, entry.simple_token) == ("", "")
-    assert decode_outside_login(entry) == (login, prefix)
+    assert decode_outside_login(entry) == (login, prefix, 5.0)
 
 
 @pytest.mark.parametrize(
