@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from revstore.errors import ConfigError
 from revstore.hookspecs import LayerPlugin, hookimpl
 from revstore.interfaces.layer import Layer
 
@@ -14,7 +15,7 @@ from revstore.interfaces.layer import Layer
 class EncryptOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options for the "encrypt" layer."""
 
-    key_file: str = ""
+    key_file: Path | None = None
     """A file with one key on each line. The first one encrypts, and all decrypt."""
 
 
@@ -22,7 +23,12 @@ def make_layer(options: EncryptOptions) -> Layer:
     from revstore_encrypt.cipher import Encryption
     from revstore_encrypt.key_file import read_keys
 
-    return Encryption(read_keys(options.key_file), Path(options.key_file))
+    if options.key_file is None:
+        raise ConfigError(
+            "layer 'encrypt' needs its key: pass --set encrypt.key-file=FILE, or "
+            "layer={'encrypt': {'key_file': FILE}} in Python"
+        )
+    return Encryption(read_keys(options.key_file), options.key_file)
 
 
 @hookimpl

@@ -102,6 +102,12 @@ def make_shared_shell(
     if path == MEMORY:
         raise UsageError(f'"{MEMORY}" cannot be shared; pass a directory')
     settings = _checked_settings(path, options)
+    if settings.layers:  # A takeover reads their files, perhaps long after a ``chdir``.
+        from revstore_member.replica.startup.layer_paths import with_absolute_paths
+
+        manager = plugins or PluginManager()
+        layers = tuple(with_absolute_paths(each, manager) for each in settings.layers)
+        settings = msgspec.structs.replace(settings, layers=layers)
     shell_type = ClientShell if shared == PROCESS else SharedShell
     return shell_type(settings, plugins, caller_location(), deadline, call_timeout_s)
 

@@ -120,11 +120,15 @@ class LayeredLog(ExternalLog):
 
     def _decode(self, stored: bytes, place: bytes) -> bytes:
         names, data = b"", stored
-        if stored.startswith(MAGIC):
+        has_magic = stored.startswith(MAGIC)
+        if has_magic or self._layers is not None:
             body = stored[_BODY_START:]
-            if stored[len(MAGIC) : _BODY_START] != _checksum(body, place):
+            has_checksum = stored[len(MAGIC) : _BODY_START] == _checksum(body, place)
+            # Plain data has neither, so a checksum alone means that the magic is damaged.
+            if has_checksum != has_magic:
                 raise CorruptionError("checksum mismatch")
-            names, _, data = body.partition(b"\0")
+            if has_magic:
+                names, _, data = body.partition(b"\0")
         if names != self._names:
             raise OtherLayersError(
                 f"the external log has data with {_describe(names)}, but this member "

@@ -52,6 +52,13 @@ class Layers(Layer):
                 raise _failure(name, exc) from exc
         return stored
 
+    def describe(self) -> str:
+        """Return the names with their current forms, as in "encrypt (key 1cd5a31d)"."""
+        return ", ".join(
+            f"{name} ({layer.form})" if layer.form else name
+            for name, layer in self._layers.items()
+        )
+
     def record(self, earlier: Record = ()) -> Record:
         """Return ``earlier``, which has the same names, with the current forms added."""
         known = {layer["name"]: layer["samples"] for layer in earlier}
@@ -73,8 +80,8 @@ class Layers(Layer):
                 if problem := self._try_sample(name, bytes.fromhex(sample)):
                     raise ConfigError(
                         f"layer {name!r} cannot read {subject}: {problem}. Nothing was "
-                        f"changed; give the layer {form or 'the options'} that the "
-                        "data was written with"
+                        "changed; give the layer the options that the data was written "
+                        "with" + (f" ({form})" if form else "")
                     )
 
     def _with_sample(self, name: str, samples: Mapping[str, str]) -> dict[str, str]:

@@ -44,8 +44,10 @@ from revstore_member.replica.startup.bootstrap import (
 )
 from revstore_member.replica.startup.checks import in_use_error, read_applied_index
 from revstore_member.replica.startup.datadir import MEMBER
+from revstore_member.replica.startup.layer_paths import check_outside
 from revstore_member.replica.startup.log_copy import copy_log, is_copy
 from revstore_member.replica.startup.manifest import (
+    DAMAGED,
     LAYERS,
     STAGED,
     Manifest,
@@ -181,6 +183,7 @@ class _Conversion:
     def run(self) -> None:
         directory = self._source.directory
         self._check_external_log()
+        self._check_layer_files()
         migrate(self._source.backend, self._check_canceled)
         self._progress.begin("reading")
         expected = summarize(self._source.backend, self._progress.add)
@@ -215,6 +218,14 @@ class _Conversion:
                 f"{self._settings.data_dir} is a cache of an external log, which keeps "
                 "its layers; to change them, restore a backup to a new store"
             )
+
+    def _check_layer_files(self) -> None:
+        directory = self._source.directory
+        cleared = [directory.backend_path]
+        if not self._keeps_layers:
+            cleared += directory.wal_path, directory.path / DAMAGED
+        for layer in self._settings.layers:
+            check_outside(layer, self._plugins, cleared)
 
     def _copy_log(self, path: Path) -> None:
         source, choice = self._source.wal, self._settings.wal

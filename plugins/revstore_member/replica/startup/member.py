@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import NamedTuple
 
+from revstore.common import logs
 from revstore.errors import OutdatedError
 from revstore.interfaces.external_log import LostEntriesError
 from revstore.plugin.manager import PluginManager
@@ -29,6 +30,8 @@ from revstore_member.replica.startup.checks import MemberStorage
 from revstore_member.replica.startup.datadir import DataDir
 from revstore_member.replica.startup.preload import load_deferred_modules
 from revstore_member.replica.startup.start import IDS_FROM_LOG, Start
+
+LOG = logs.get(__name__)
 
 
 class OpenMember(NamedTuple):
@@ -68,6 +71,8 @@ def open_member(
         if restriction and not (directory.is_new or settings.force_new_cluster):
             raise restriction  # The member is known to lack entries.
         directory.record_layers()
+        if layers is not None:
+            LOG.info("writing through layers", layers=layers.describe())
         inbox = files.make_inbox(layers)
         if directory.is_new:  # The notes on an earlier log's identity may be left.
             for name in (layout.DEPLOYMENT, layout.FORCINGS, layout.OUTLIVED):

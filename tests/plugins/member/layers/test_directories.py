@@ -11,6 +11,7 @@ from revstore.errors import ConfigError, CorruptionError, RevstoreError, Storage
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import WriteBatch
 from revstore.plugin.manager import PluginManager
+from revstore_encrypt.cipher import Encryption
 from revstore_lmdb.declarations import CAPABILITIES
 from revstore_lmdb.plugin import make_backend
 from revstore_member.replica.startup import conversion
@@ -28,10 +29,12 @@ from tests.support.stores.layers import (
     MARK,
     encrypt,
     fill_secrets,
+    key,
     open_with,
     read_files,
     readable_files,
     secret,
+    write_keys,
 )
 from tests.support.stores.released_data import contents
 
@@ -291,6 +294,54 @@ def test_shared_store(path, tmp_path, shared):
         second.put("secret", secret(1))
         assert first.get("secret").value == secret(1)
         assert not readable_files(path)
+
+
+@pytest.mark.slow
+def test_shared_store_keeps_its_key_file(path, tmp_path, monkeypatch):
+    """Any spelling of the path joins, and a takeover finds it after a ``chdir``."""
+    file = write_keys(tmp_path / "keys", 1)
+    monkeypatch.chdir(tmp_path)
+    with (
+        open_store(path, layer={"encrypt": {"key_file": file}}, shared=True) as first,
+        open_store(
+            path, layer={"encrypt": {"key_file": "keys"}}, shared=True
+        ) as second,
+    ):
+        first.put("secret", secret(1))
+        monkeypatch.chdir(path)
+        first.close()
+        assert second.get("secret").value == secret(1)
+
+
+@pytest.mark.parametrize("place", ["log", "data/member/lmdb", "data/damaged"])
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_conversion_never_deletes_the_key(path, tmp_path, place, is_linked):
+    """It clears these directories, and the log's disk may look like a safe place."""
+    options = {"wal_dir": tmp_path / "log"}
+    expected = create(path, "", **options)
+    (tmp_path / place).mkdir(exist_ok=True)
+    name = file = write_keys(tmp_path / place / "store.key", 1)
+    if is_linked:
+        (name := tmp_path / "link").symlink_to(file)
+    layer = {"encrypt": {"key_file": f"{name}"}}
+    with pytest.raises(ConfigError, match=r"would delete .*; move it"):
+        open_store(path, layer=layer, convert_backend=True, **options)
+    assert file.exists()
+    with open_store(path, **options) as store:
+        assert describe(store) == expected
+
+
+def test_log_names_the_key(path, tmp_path, caplog):
+    """A new key in second place rotates nothing, which an operator must be able to see."""
+    create(path)
+    old, new = (Encryption([key(number)], path).form for number in (1, 2))
+    caplog.set_level("INFO", "revstore")
+    for keys, used, unused in (("12", old, new), ("21", new, old)):
+        caplog.clear()
+        open_with(path, tmp_path, keys).close()
+        (line,) = (r for r in caplog.records if "writing through" in r.getMessage())
+        assert used in f"{vars(line)}"
+        assert unused not in f"{vars(line)}"
 
 
 def test_copied_directory_opens_with_the_key(path, tmp_path):

@@ -60,6 +60,17 @@ def test_damage_is_left_to_consensus():
     assert [batch.data for batch in make(service, 1).read(4, 1)[1]] == [b"", b""]
 
 
+def test_no_changed_byte_is_blamed_on_the_layers():
+    """That includes the bytes which say that the batch has layers."""
+    service = stored_by(1)
+    (batch,) = service.read.return_value[1]
+    for position in range(len(batch.data)):
+        data = bytearray(batch.data)
+        data[position] ^= 1
+        service.read.return_value = HEAD, [replace(batch, data=bytes(data))]
+        assert make(service, 1).read(4, 1)[1][0].data == b""
+
+
 def test_snapshot_chunks_keep_their_order():
     """A missing chunk is noticed at the next one."""
     service = create_autospec(ExternalLog)
