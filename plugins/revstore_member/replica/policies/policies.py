@@ -80,7 +80,7 @@ class Policies(Component):
         reads: Reads,
         long_reads: LongReads,
     ) -> None:
-        """Raises: PluginError if a policy's ``prefixes`` are invalid."""
+        """Raises: PluginError if a policy's name or ``prefixes`` are invalid."""
         self._clock = shell.clock
         self._timeout_s = settings.request_timeout_s
         self._store = store
@@ -96,6 +96,8 @@ class Policies(Component):
             long_reads=long_reads,
             meter=self.meter,
         )
+        if QUOTA in policies:
+            raise PluginError(f"policy {QUOTA!r} is built in; give yours another name")
         for name, policy in policies.items():
             _check_prefixes(name, policy.prefixes)
         self.queues = [make_queue(name, policy) for name, policy in policies.items()]

@@ -328,3 +328,9 @@ def test_invalid_prefixes_stop_the_start(start, prefixes):
     ):
         start({"mine": rule})
     assert rule.closes == 1
+
+
+def test_no_policy_takes_the_name_of_the_quotas(start):
+    """Refusals could not be told apart, and the metrics would have each series twice."""
+    with pytest.raises(PluginError, match="another name"):
+        start({"quota": Rule()})
