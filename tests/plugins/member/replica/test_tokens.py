@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from revstore import errors
@@ -140,7 +138,7 @@ def test_outside_token_ends_everywhere_when_its_user_gets_root(
     enable_auth(leader)
     root = log_in(cluster, "a")
     entry = encode_outside_login(
-        OutsideLogin("ann", "uid=ann", False), "a" * 16, time.time()
+        OutsideLogin("ann", "uid=ann", False), "a" * 16, leader.replica.auth.wall_now()
     )
     results = leader.propose(Tag.AUTHENTICATE, entry)
     cluster.advance(0.2)
