@@ -218,9 +218,13 @@ class AsyncClusterConnection(AsyncConnection):
             stream, request, seen, self.options.timeout_s, resumes=resumes
         )
 
-    def for_mirror(self) -> AsyncClusterConnection:
+    def requiring_leader(
+        self, *, resume_watches: bool = True
+    ) -> AsyncClusterConnection:
         timeout_s = self.options.timeout_s
-        options = CallOptions(timeout_s, require_leader=True, resume_watches=False)
+        options = CallOptions(
+            timeout_s, require_leader=True, resume_watches=resume_watches
+        )
         return AsyncClusterConnection(self.owner, options)
 
     async def renew(self, lease_id: int) -> int:

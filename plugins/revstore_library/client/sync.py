@@ -100,8 +100,9 @@ class ClusterConnection(Connection):
         thread = self.thread.get()
         return ThreadFeed(thread, thread.run(start))
 
-    def for_mirror(self) -> Connection:
-        return ClusterConnection(self.thread, self.inner.for_mirror().options)
+    def requiring_leader(self, *, resume_watches: bool = True) -> Connection:
+        inner = self.inner.requiring_leader(resume_watches=resume_watches)
+        return ClusterConnection(self.thread, inner.options)
 
     def renew(self, lease_id: int) -> int:
         return self.thread.get().run(self.inner.renew, lease_id)

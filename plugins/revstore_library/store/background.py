@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from revstore.errors import UsageError
+from revstore.errors import RevstoreError, UsageError
 
 T = TypeVar("T")
 
@@ -127,5 +128,17 @@ class Flow:
         argument: object,
         on_stop: Callable[[Callable[[], object]], None],
     ) -> None:
-        """Like ``call``. Nothing can stop a thread, so the function must end itself."""
-        Flow.call(function, argument)
+        """Like ``call``. Nothing can stop a thread, so the function must end itself.
+
+        Ctrl-C and ``sys.exit`` propagate, even if the function's cleanup then fails.
+        """
+        outer = sys.exception()
+        try:
+            Flow.call(function, argument)
+        except RevstoreError as error:
+            earlier = error.__context__
+            while earlier is not None and earlier is not outer:
+                if isinstance(earlier, KeyboardInterrupt | SystemExit):
+                    raise earlier from None
+                earlier = earlier.__context__
+            raise

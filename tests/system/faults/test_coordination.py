@@ -168,3 +168,29 @@ def test_faults(tmp_path, kind):
         bank.audit()
         bank.check_receipts(lost)
         assert government.outcomes[False]
+
+
+@pytest.mark.sample("*revstore*")
+@pytest.mark.parametrize("kind", KINDS)
+def test_followers_leave_a_member_that_is_cut_off(tmp_path, kind):
+    """Its watches stay quiet, so the next candidate would never learn that it leads."""
+    with ExitStack() as stack:
+        cluster = stack.enter_context(faulty_cluster(tmp_path, kind))
+        pool = stack.enter_context(ThreadPoolExecutor())
+        healthy = cluster.leader()
+        cut_off = next(member for member in cluster.members if member is not healthy)
+        first = stack.enter_context(cluster.connect(healthy))
+        second = stack.enter_context(cluster.connect(cut_off))
+        term = Election(first, "e", ttl_s=600).lead("first")
+        election, seen = Election(second, "e", ttl_s=600), []
+        campaign = pool.submit(election.lead, "second")
+        pool.submit(lambda: [seen.append(pair.value) for pair in election.observe()])
+        wait_for(lambda: seen and first.count(prefix="e/") == 2, "the campaign")
+        term.proclaim("watched")
+        wait_for(lambda: b"watched" in seen, "the observer's watch")
+        second.sync_endpoints()
+        with cluster.partitioned(cut_off):
+            term.release()
+            wait_for(campaign.done, "the second term")
+            wait_for(lambda: b"second" in seen, "the observer")
+        assert not campaign.result().lost

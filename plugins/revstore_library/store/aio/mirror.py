@@ -35,7 +35,7 @@ async def start_mirror(
     """Return a filled mirror; see ``store.mirror``."""
     if not isinstance(max_lag_s, int | float) or not max_lag_s > 0:
         raise UsageError(f"max_lag_s must be a positive number, got {max_lag_s!r}")
-    connection = connection.for_mirror()
+    connection = connection.requiring_leader(resume_watches=False)
     follower = AsyncFollower(connection, span, converter)
     interval_s = min(max_lag_s / CHECKS_PER_MAX_LAG, CHECK_INTERVAL_MAX_S)
     meter = AsyncLagMeter(connection, span[0], follower, interval_s)
@@ -60,8 +60,15 @@ class AsyncMirror(AsyncClosing, Generic[V]):
         self._meter = meter
         self._max_lag_s = max_lag_s
         self._pid = os.getpid()
+
+        async def follow() -> None:
+            try:
+                await follower.run()
+            finally:
+                meter.ask()  # It ends at its next check.
+
         # The workers do not refer to this object, so dropping it ends them.
-        self._workers = AsyncBackground(follower.run), AsyncBackground(meter.run)
+        self._workers = AsyncBackground(follow), AsyncBackground(meter.run)
 
     def snapshot(self) -> MirrorSnapshot[V]:
         """Return the current state, to read several keys at one revision.

@@ -45,8 +45,9 @@ class AsyncNamespaceConnection(AsyncConnection):
     def root(self) -> AsyncConnection:
         return self._root
 
-    def for_mirror(self) -> AsyncConnection:
-        return AsyncNamespaceConnection(self._root.for_mirror(), self.prefix)
+    def requiring_leader(self, *, resume_watches: bool = True) -> AsyncConnection:
+        root = self._root.requiring_leader(resume_watches=resume_watches)
+        return AsyncNamespaceConnection(root, self.prefix)
 
     async def call(self, call: Call[T]) -> T:
         return await self._root.call(prefix_call(self.prefix, call))

@@ -124,10 +124,11 @@ class Connection(ABC):
     def is_closed(self) -> bool:
         """True once the program has closed the store."""
 
-    def for_mirror(self) -> Connection:
+    def requiring_leader(self, *, resume_watches: bool = True) -> Connection:
         """Return a connection whose reads and watches need a member with a leader.
 
-        Its watches are canceled if they lose a server, which may be restored meanwhile.
+        A member that is cut off would keep a watch quiet. Without ``resume_watches``, a
+        watch is canceled if it loses its server, which may be restored meanwhile.
         """
         return self
 

@@ -36,7 +36,7 @@ def start_mirror(
     """Return a filled mirror; see ``store.mirror``."""
     if not isinstance(max_lag_s, int | float) or not max_lag_s > 0:
         raise UsageError(f"max_lag_s must be a positive number, got {max_lag_s!r}")
-    connection = connection.for_mirror()
+    connection = connection.requiring_leader(resume_watches=False)
     follower = Follower(connection, span, converter)
     interval_s = min(max_lag_s / CHECKS_PER_MAX_LAG, CHECK_INTERVAL_MAX_S)
     meter = LagMeter(connection, span[0], follower, interval_s)
@@ -61,8 +61,15 @@ class Mirror(Closing, Generic[V]):
         self._meter = meter
         self._max_lag_s = max_lag_s
         self._pid = os.getpid()
+
+        def follow() -> None:
+            try:
+                follower.run()
+            finally:
+                meter.ask()  # It ends at its next check.
+
         # The workers do not refer to this object, so dropping it ends them.
-        self._workers = Background(follower.run), Background(meter.run)
+        self._workers = Background(follow), Background(meter.run)
 
     def snapshot(self) -> MirrorSnapshot[V]:
         """Return the current state, to read several keys at one revision.

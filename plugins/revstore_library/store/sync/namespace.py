@@ -46,8 +46,9 @@ class NamespaceConnection(Connection):
     def root(self) -> Connection:
         return self._root
 
-    def for_mirror(self) -> Connection:
-        return NamespaceConnection(self._root.for_mirror(), self.prefix)
+    def requiring_leader(self, *, resume_watches: bool = True) -> Connection:
+        root = self._root.requiring_leader(resume_watches=resume_watches)
+        return NamespaceConnection(root, self.prefix)
 
     def call(self, call: Call[T]) -> T:
         return self._root.call(prefix_call(self.prefix, call))

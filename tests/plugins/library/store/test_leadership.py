@@ -18,6 +18,7 @@ from revstore.recipes import (
     LockLostError,
     Registration,
 )
+from revstore_library.store.api_errors import typed_error
 from revstore_library.store.background import AsyncFlow
 from tests.plugins.library.store.stores import (
     as_async,
@@ -166,6 +167,74 @@ def test_end_of_the_work(revstore_store, error, is_deposed, starts_over):
         Election(store, "e").run("a", work)
     assert len(set(fences)) == len(fences) == 1 + starts_over
     assert store.count() == 0
+
+
+def fail_calls(store, monkeypatch, failures):
+    """Make the next call of each method in ``failures`` raise its error."""
+    call = store._connection.call
+
+    def fail(request):
+        if error := failures.pop(request.method.path.rpartition("/")[2], None):
+            raise error
+        return call(request)
+
+    monkeypatch.setattr(store._connection, "call", fail)
+
+
+@pytest.mark.parametrize(
+    "campaign",
+    [lambda e: e.run("a", print), lambda e: e.campaign("a"), lambda e: e.lead("a")],
+    ids=["run", "campaign", "lead"],
+)
+def test_interrupted_campaign_in_an_outage(revstore_store, monkeypatch, campaign):
+    """The failure to withdraw does not replace Ctrl-C."""
+    failures = {"Txn": KeyboardInterrupt(), "LeaseRevoke": Unavailable()}
+    fail_calls(revstore_store, monkeypatch, failures)
+    with pytest.raises(KeyboardInterrupt):
+        campaign(Election(revstore_store, "e"))
+    assert not failures
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+def test_interrupted_work_in_an_outage(revstore_store, monkeypatch, interrupt):
+    """A cleanup that fails does not make the work start over."""
+    store, terms = revstore_store, count()
+
+    def work(_):
+        if next(terms) == 0:
+            with store.lease(TTL_S):
+                fail_calls(store, monkeypatch, {"LeaseRevoke": Unavailable()})
+                raise interrupt
+
+    with pytest.raises(interrupt):
+        Election(store, "e").run("a", work)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        errors.RefusedError(errors.Code.FAILED_PRECONDITION, "the prefix is full"),
+        typed_error(errors.NO_SPACE),
+        typed_error(errors.DISK_FULL),
+    ],
+    ids=["quota", "space", "disk"],
+)
+def test_run_outlasts_a_full_store(revstore_store, monkeypatch, refusal):
+    """Only its first campaign raises the refusal, which may be a mistake in the setup."""
+    store, election, terms = revstore_store, Election(revstore_store, "e"), []
+    failures = {"LeaseGrant": refusal}
+    fail_calls(store, monkeypatch, failures)
+
+    def work(leadership):
+        terms.append(leadership)
+        if len(terms) == 1:
+            store.delete(prefix="e/")
+            failures["LeaseGrant"] = refusal
+
+    with pytest.raises(type(refusal)):
+        election.run("a", work)
+    election.run("a", work)
+    assert (len(terms), failures) == (2, {})
 
 
 def test_callbacks_end_blocked_work(revstore_store, revstore_expire_leases):

@@ -260,6 +260,16 @@ async def test_no_task_is_left():
         assert asyncio.all_tasks() == before
 
 
+def test_no_worker_outlives_the_store(revstore_store):
+    """The lag's next check would be a minute later."""
+    mirror = revstore_store.mirror(max_lag_s=3600)
+    assert mirror.wait()
+    revstore_store.close()
+    for worker in mirror._workers:
+        worker.join(WAIT_S)
+        assert not worker._thread.is_alive()
+
+
 @pytest.mark.slow
 def test_a_forked_child_is_refused(tmp_path):
     """No thread updates its copy. Closing that leaves the parent's mirror alone."""

@@ -37,6 +37,11 @@ def plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
 
 
+def requiring_leader(store: AsyncStore) -> AsyncStore:
+    """Return a store whose watches leave a member that is cut off from the others."""
+    return AsyncStore(store._connection.requiring_leader())
+
+
 def anchored(store: AsyncStore, condition: Compare[T]) -> Compare[T]:
     """Tie a condition to this store's namespace, so that it can guard writes in any."""
     return replace(condition, namespace=store._connection.prefix)

@@ -16,6 +16,7 @@ from revstore_library.store.recipes.aio.access import (
     claim_lease,
     is_outage,
     raise_unless_compacted,
+    requiring_leader,
     write_once,
 )
 from revstore_library.store.recipes.cancellation import Cancellation
@@ -50,6 +51,8 @@ class AsyncContender:
         self._checked_revision = 0
         """A revision at which our key existed; 0 if it has to be checked again."""
         self.prefix = prefix
+        self.has_joined = False
+        """True once the store has accepted a key of ours."""
         self.fence = 0
         """0 while we have no key."""
 
@@ -80,7 +83,20 @@ class AsyncContender:
             if (pair := await self._store.get(self._key)) is None:
                 raise
             self.fence = pair.create_revision
+        self.has_joined = True
         lease._guard(self._key, self.fence)
+
+    async def contend(self, deadline: float | None) -> bool:
+        """Join, and wait for the lock; unless that succeeds, leave."""
+        try:
+            await self.join()
+            if await self.wait(deadline):
+                return True
+        except BaseException:
+            await self.abandon()
+            raise
+        await self.leave()
+        return False
 
     async def wait(self, deadline: float | None) -> bool:
         """Wait until our key is the oldest; return False at the deadline."""
@@ -145,7 +161,8 @@ class AsyncContender:
         self, key: bytes, revision: int, deadline: float | None
     ) -> bool:
         """Return True once a key that existed at ``revision``, or ours, may be gone."""
-        watcher = self._store.watch(key, start_revision=revision + 1, puts=False)
+        store = requiring_leader(self._store)
+        watcher = store.watch(key, start_revision=revision + 1, puts=False)
         try:
             async with watcher:
                 while not (self.lost or self._cancellation.is_set):
@@ -212,6 +229,11 @@ class AsyncContender:
             return not await self._check_key()
         except errors.RevstoreError:
             return self.lost
+
+    async def abandon(self) -> None:
+        """Leave after an exception, such as Ctrl-C, which an outage must not replace."""
+        with suppress(errors.RevstoreError):  # The lease expires by itself.
+            await self.leave()
 
     async def leave(self) -> None:
         """Give up the lock, or the wait for it. Idempotent."""

@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, overload
 
+from revstore import errors
 from revstore.common import logs
 from revstore.errors import ClosedError, GuardFailedError, RevstoreError, UsageError
 from revstore_library.store.arguments import deadline_after
 from revstore_library.store.background import AsyncFlow
-from revstore_library.store.recipes.aio.access import RETRY_S, is_temporary, wait_until
+from revstore_library.store.recipes.aio.access import (
+    RETRY_S,
+    is_temporary,
+    requiring_leader,
+    wait_until,
+)
 from revstore_library.store.recipes.aio.contender import AsyncContender, read_keys
 from revstore_library.store.recipes.aio.leadership import AsyncLeadership
 from revstore_library.store.recipes.aio.lock import AsyncLock
@@ -23,6 +29,9 @@ LOG = logs.get(__name__)
 
 class AsyncElection(AsyncLock):
     """Leader election: a lock whose holder publishes a value."""
+
+    _has_joined = False
+    """True once the store has accepted a campaign of ``run``."""
 
     async def run(
         self,
@@ -45,9 +54,7 @@ class AsyncElection(AsyncLock):
             raise UsageError(f"run needs the function itself, not its result {work!r}")
         while not self._is_over():
             try:
-                contender = await self._win(value, None)
-                assert contender is not None
-                if await self._serve(contender, work):
+                if await self._serve(await self._win_term(value), work):
                     return
             except Exception as error:
                 if not self._can_outlast(error):
@@ -56,6 +63,27 @@ class AsyncElection(AsyncLock):
                     name = lock_name(self._prefix)
                     LOG.warn(f"campaigning for {name!r} again, after {error!r}")
                 await wait_until(self._is_over, RETRY_S)
+
+    async def _win_term(self, value: str | bytes) -> AsyncContender:
+        """Campaign, and wait for room if the store has become full since the start."""
+        has_warned = False
+        while True:
+            contender = self._make_contender(value)
+            try:
+                await contender.contend(None)
+                return contender
+            except errors.ApiError as error:
+                has_joined = self._has_joined or contender.has_joined
+                # A refusal of the very first campaign may be a mistake in the setup.
+                if not (has_joined and _is_refusal(error)):
+                    raise
+                if not has_warned:
+                    name = lock_name(self._prefix)
+                    LOG.warn(f"cannot campaign for {name!r}, and keeps trying: {error}")
+                has_warned = True
+            finally:
+                self._has_joined |= contender.has_joined
+            await wait_until(self._is_over, RETRY_S)
 
     async def _serve(
         self,
@@ -143,8 +171,13 @@ class AsyncElection(AsyncLock):
         ends after ``cancel``, once the store is closed, or after ``timeout_s`` without
         a change.
         """
-        observer = AsyncObserver(self._store, self._prefix, self._is_over, timeout_s)
-        return observer.leaders()
+        store = requiring_leader(self._store)
+        return AsyncObserver(store, self._prefix, self._is_over, timeout_s).leaders()
+
+
+def _is_refusal(error: errors.ApiError) -> bool:
+    kinds = (errors.RefusedError, errors.DiskFullError)
+    return isinstance(error, kinds) or error == errors.NO_SPACE
 
 
 def _can_follow_loss(error: BaseException) -> bool:

@@ -69,14 +69,7 @@ class AsyncLock:
     ) -> AsyncContender | None:
         """Return a contender that holds the lock, or None at the deadline."""
         contender = self._make_contender(value)
-        has_won = False
-        try:
-            await contender.join()
-            has_won = await contender.wait(deadline)
-            return contender if has_won else None
-        finally:
-            if not has_won:
-                await contender.leave()
+        return contender if await contender.contend(deadline) else None
 
     def _make_contender(self, value: str | bytes) -> AsyncContender:
         return AsyncContender(
@@ -98,14 +91,13 @@ class AsyncLock:
         contender = self._make_contender(value)
         turn = self._turns.begin(calling_task(), contender)
         try:
-            await contender.join()
-            if await contender.wait(deadline):
+            if await contender.contend(deadline):
                 self._turns.hold(turn, contender.fence)
             return turn.is_held
         finally:
             if not turn.is_held:
                 self._turns.end(turn)
-                await contender.leave()
+                await contender.abandon()  # Ctrl-C may have come just after the win.
 
     @property
     def holds(self) -> Compare[Never]:

@@ -38,6 +38,11 @@ def plain_store(recipe: object, store: BaseStore[Any, Any]) -> Store:
     raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
 
 
+def requiring_leader(store: Store) -> Store:
+    """Return a store whose watches leave a member that is cut off from the others."""
+    return Store(store._connection.requiring_leader())
+
+
 def anchored(store: Store, condition: Compare[T]) -> Compare[T]:
     """Tie a condition to this store's namespace, so that it can guard writes in any."""
     return replace(condition, namespace=store._connection.prefix)

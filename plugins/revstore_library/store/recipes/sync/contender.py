@@ -17,6 +17,7 @@ from revstore_library.store.recipes.sync.access import (
     claim_lease,
     is_outage,
     raise_unless_compacted,
+    requiring_leader,
     write_once,
 )
 from revstore_library.store.sync.lease import Lease
@@ -51,6 +52,8 @@ class Contender:
         self._checked_revision = 0
         """A revision at which our key existed; 0 if it has to be checked again."""
         self.prefix = prefix
+        self.has_joined = False
+        """True once the store has accepted a key of ours."""
         self.fence = 0
         """0 while we have no key."""
 
@@ -81,7 +84,20 @@ class Contender:
             if (pair := self._store.get(self._key)) is None:
                 raise
             self.fence = pair.create_revision
+        self.has_joined = True
         lease._guard(self._key, self.fence)
+
+    def contend(self, deadline: float | None) -> bool:
+        """Join, and wait for the lock; unless that succeeds, leave."""
+        try:
+            self.join()
+            if self.wait(deadline):
+                return True
+        except BaseException:
+            self.abandon()
+            raise
+        self.leave()
+        return False
 
     def wait(self, deadline: float | None) -> bool:
         """Wait until our key is the oldest; return False at the deadline."""
@@ -144,7 +160,8 @@ class Contender:
 
     def _wait_deleted(self, key: bytes, revision: int, deadline: float | None) -> bool:
         """Return True once a key that existed at ``revision``, or ours, may be gone."""
-        watcher = self._store.watch(key, start_revision=revision + 1, puts=False)
+        store = requiring_leader(self._store)
+        watcher = store.watch(key, start_revision=revision + 1, puts=False)
         try:
             with watcher:
                 while not (self.lost or self._cancellation.is_set):
@@ -211,6 +228,11 @@ class Contender:
             return not self._check_key()
         except errors.RevstoreError:
             return self.lost
+
+    def abandon(self) -> None:
+        """Leave after an exception, such as Ctrl-C, which an outage must not replace."""
+        with suppress(errors.RevstoreError):  # The lease expires by itself.
+            self.leave()
 
     def leave(self) -> None:
         """Give up the lock, or the wait for it. Idempotent."""

@@ -6,13 +6,19 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import overload
 
+from revstore import errors
 from revstore.common import logs
 from revstore.errors import ClosedError, GuardFailedError, RevstoreError, UsageError
 from revstore_library.store.arguments import deadline_after
 from revstore_library.store.background import Flow
 from revstore_library.store.recipes.cancellation import CampaignCanceledError
 from revstore_library.store.recipes.lock_lost import LockLostError, lock_name
-from revstore_library.store.recipes.sync.access import RETRY_S, is_temporary, wait_until
+from revstore_library.store.recipes.sync.access import (
+    RETRY_S,
+    is_temporary,
+    requiring_leader,
+    wait_until,
+)
 from revstore_library.store.recipes.sync.contender import Contender, read_keys
 from revstore_library.store.recipes.sync.leadership import Leadership
 from revstore_library.store.recipes.sync.lock import Lock
@@ -24,6 +30,9 @@ LOG = logs.get(__name__)
 
 class Election(Lock):
     """Leader election: a lock whose holder publishes a value."""
+
+    _has_joined = False
+    """True once the store has accepted a campaign of ``run``."""
 
     def run(
         self,
@@ -46,9 +55,7 @@ class Election(Lock):
             raise UsageError(f"run needs the function itself, not its result {work!r}")
         while not self._is_over():
             try:
-                contender = self._win(value, None)
-                assert contender is not None
-                if self._serve(contender, work):
+                if self._serve(self._win_term(value), work):
                     return
             except Exception as error:
                 if not self._can_outlast(error):
@@ -57,6 +64,27 @@ class Election(Lock):
                     name = lock_name(self._prefix)
                     LOG.warn(f"campaigning for {name!r} again, after {error!r}")
                 wait_until(self._is_over, RETRY_S)
+
+    def _win_term(self, value: str | bytes) -> Contender:
+        """Campaign, and wait for room if the store has become full since the start."""
+        has_warned = False
+        while True:
+            contender = self._make_contender(value)
+            try:
+                contender.contend(None)
+                return contender
+            except errors.ApiError as error:
+                has_joined = self._has_joined or contender.has_joined
+                # A refusal of the very first campaign may be a mistake in the setup.
+                if not (has_joined and _is_refusal(error)):
+                    raise
+                if not has_warned:
+                    name = lock_name(self._prefix)
+                    LOG.warn(f"cannot campaign for {name!r}, and keeps trying: {error}")
+                has_warned = True
+            finally:
+                self._has_joined |= contender.has_joined
+            wait_until(self._is_over, RETRY_S)
 
     def _serve(
         self,
@@ -138,8 +166,13 @@ class Election(Lock):
         ends after ``cancel``, once the store is closed, or after ``timeout_s`` without
         a change.
         """
-        observer = Observer(self._store, self._prefix, self._is_over, timeout_s)
-        return observer.leaders()
+        store = requiring_leader(self._store)
+        return Observer(store, self._prefix, self._is_over, timeout_s).leaders()
+
+
+def _is_refusal(error: errors.ApiError) -> bool:
+    kinds = (errors.RefusedError, errors.DiskFullError)
+    return isinstance(error, kinds) or error == errors.NO_SPACE
 
 
 def _can_follow_loss(error: BaseException) -> bool:

@@ -68,14 +68,7 @@ class Lock:
     def _win(self, value: str | bytes, deadline: float | None) -> Contender | None:
         """Return a contender that holds the lock, or None at the deadline."""
         contender = self._make_contender(value)
-        has_won = False
-        try:
-            contender.join()
-            has_won = contender.wait(deadline)
-            return contender if has_won else None
-        finally:
-            if not has_won:
-                contender.leave()
+        return contender if contender.contend(deadline) else None
 
     def _make_contender(self, value: str | bytes) -> Contender:
         return Contender(
@@ -97,14 +90,13 @@ class Lock:
         contender = self._make_contender(value)
         turn = self._turns.begin(calling_thread(), contender)
         try:
-            contender.join()
-            if contender.wait(deadline):
+            if contender.contend(deadline):
                 self._turns.hold(turn, contender.fence)
             return turn.is_held
         finally:
             if not turn.is_held:
                 self._turns.end(turn)
-                contender.leave()
+                contender.abandon()  # Ctrl-C may have come just after the win.
 
     @property
     def holds(self) -> Compare[Never]:
