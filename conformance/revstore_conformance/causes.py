@@ -140,7 +140,8 @@ CAUSES = {
     "F-03": "a cursor that is kept in memory, or parsed and rebuilt",
     "F-04": "the changes and the cursor are committed separately",
     "F-05": "old keys that are not deleted, or not in the same transaction",
-    "F-06": "bytes decoded as text, 'if value' for 'is not None', or a 32-bit column",
+    "F-06": "bytes decoded as text, a limit on the length of keys, 'if value' for "
+    "'is not None', or a 32-bit column",
     "F-07": "a cursor that is overwritten without comparing it with 'previous'",
     "F-08": "a wait for the destination that has no timeout",
     "H-01": "a failed write reported as NotSent: some of it may have been sent",

@@ -33,6 +33,11 @@ _SPECS = ModuleType(hookspecs.__name__)
 vars(_SPECS).update(
     (name, spec) for name, spec in vars(hookspecs).items() if name.startswith(GROUP)
 )
+_OTHER_GROUPS = {
+    "command": hookspecs.COMMANDS_GROUP,
+    "listener": hookspecs.LISTENERS_GROUP,
+    "renderer": hookspecs.RENDERERS_GROUP,
+}
 
 
 def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
@@ -45,6 +50,11 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
     module = _import_module(source.module, where)
     plugins = _call_hooks(module, where, trace)
     if not plugins:
+        for kind, group in _OTHER_GROUPS.items():
+            if hasattr(module, f"revstore_register_{kind}"):
+                raise PluginError(
+                    f"{where} is a {kind}, whose entry point belongs in the group {group!r}"
+                )
         raise PluginError(
             f"{where} registers nothing; it needs a @hookimpl function, for "
             "example revstore_register_backend(register)"

@@ -165,6 +165,8 @@ def test_name_mismatch_is_rejected(site: Any) -> None:
 HOOK = "from revstore.hookspecs import hookimpl\n@hookimpl\ndef revstore_register_"
 BROKEN = {
     "empty": ("", "registers nothing"),
+    "feed": (HOOK + "listener(register): pass", "in the group 'revstore.listeners'"),
+    "tool": (HOOK + "command(register): pass", "in the group 'revstore.commands'"),
     "typo": (HOOK + "wall(register): pass", "unknown hook 'revstore_register_wall'"),
     "arguments": (HOOK + "wal(registrar): pass", "registrar"),
     "type": (HOOK + "wal(register): register('')", "register a WalPlugin, not a str"),
