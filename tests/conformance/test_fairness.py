@@ -14,7 +14,7 @@ from revstore_conformance.checks import run_check
 from revstore_conformance.deadline import run_with_deadline
 from revstore_conformance.harness import Subject
 from revstore_conformance.verdict import Verdict
-from tests.conformance import outside_plugins
+from tests.support.plugins import outside_plugins
 
 pytestmark = pytest.mark.slow
 

@@ -2,6 +2,9 @@
 
 The file and the variables may be a server's, so what they hold for other plugins is
 ignored. A flag for a plugin that the command does not use is an error.
+
+These commands make throwaway stores, which must not end up where the server has or will
+have its own. So only a flag can name a fixed place for them.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import click
 
 from revstore.common.text_files import is_yaml, parse_toml, read_text
 from revstore.errors import ConfigError
+from revstore.hookspecs import BackendPlugin, ConsensusPlugin, Plugin, WalPlugin
 from revstore.plugin.kinds import ALL_KINDS
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import (
@@ -28,9 +32,16 @@ from revstore.plugin.options import (
     parse_option_flag,
     parse_option_variable,
 )
+from revstore.plugin.scratch_stores import STORE, fixed_places
 from revstore.redaction import add_passwords
 
 T = TypeVar("T")
+
+CONFIG_VARIABLE = "REVSTORE_CONFIG"
+
+
+class ServerPlaceError(ConfigError):
+    """A throwaway store would be made in a place that a server's settings name."""
 
 
 class GivenOptions:
@@ -47,32 +58,42 @@ class GivenOptions:
         environ: Mapping[str, str] | None = None,
     ) -> None:
         self._environ = os.environ if environ is None else environ
-        file = file or self._environ.get("REVSTORE_CONFIG")
+        file = file or self._environ.get(CONFIG_VARIABLE)
         self._from_file = list(_read_file(Path(file))) if file else []
         self._from_flags = [parse_option_flag(text) for text in flags]
         self._unused = list(self._from_flags)
         self._in_use: set[str] = set()
 
     def of(self, kind: str, name: str, last: Sequence[str] = ()) -> dict[str, Any]:
-        """Return a plugin's options. ``last`` has more, as ``OPTION=VALUE``."""
+        """Return a plugin's options. ``last`` has more, as ``OPTION=VALUE``.
+
+        Raises:
+            ServerPlaceError: the file or a variable says where the plugin keeps its data.
+            ConfigError: an option is unknown or malformed.
+        """
         self._in_use.add(f"{kind} {name}")
         if malformed := [text for text in last if "=" not in text]:
             raise click.BadParameter(f"{malformed[0]!r} is not KEY=VALUE")
-        chosen = [
-            option
-            for option in (*self._from_file, *self._from_variables(), *self._from_flags)
-            if option.plugin.lower() == name and option.kind.lower() in ("", kind)
-        ]
-        self._unused = [option for option in self._unused if option not in chosen]
-        pairs = [(option.name, option.value) for option in chosen]
+
+        def is_chosen(option: PluginOption) -> bool:
+            return option.plugin.lower() == name and option.kind.lower() in ("", kind)
+
+        self._unused = [option for option in self._unused if not is_chosen(option)]
+        stored = filter(is_chosen, (*self._from_file, *self._from_variables()))
+        of_server = [(option.name, option.value) for option in stored]
+        flags = filter(is_chosen, self._from_flags)
+        of_flags = [(option.name, option.value) for option in flags]
         for key, _, text in (text.partition("=") for text in last):
-            pairs.append((key, OptionText(text)))
+            of_flags.append((key, OptionText(text)))
+        pairs = [*of_server, *of_flags]
         for _, value in pairs:
             add_passwords(as_text(value))
         if not pairs or kind not in ALL_KINDS:
             return dict(pairs)
-        model = PluginManager().find(kind, name).options
-        return merge_options(model, pairs, f"{kind} {name!r}")
+        plugin, owner = PluginManager().find(kind, name), f"{kind} {name!r}"
+        options = merge_options(plugin.options, pairs, owner)
+        flagged = merge_options(plugin.options, of_flags, owner)
+        return _apart_from_server(plugin, owner, options, flagged)
 
     def texts_of(
         self, kind: str, name: str, last: Sequence[str] = ()
@@ -85,14 +106,16 @@ class GivenOptions:
 
         Unlike flags, variables do not reveal a password to other users.
         """
+        # The rest of the file may name the server's log directory or its archive.
         variables = {
-            k: v for k, v in self._environ.items() if not k.startswith(OPTION_PREFIX)
+            name: text
+            for name, text in self._environ.items()
+            if not name.startswith(OPTION_PREFIX) and name != CONFIG_VARIABLE
         }
         for kind, name in plugins:
             if kind in ALL_KINDS:
                 PluginManager().convert_options(kind, name, self.of(kind, name))
-            for option, text in self.texts_of(kind, name).items():
-                variables[option_variable(name, option)] = text
+            variables |= as_variables(name, self.of(kind, name))
         return variables
 
     def check_used(self) -> None:
@@ -115,6 +138,11 @@ class GivenOptions:
                     yield option
 
 
+def as_variables(plugin: str, options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the environment variables that give a plugin these options."""
+    return {option_variable(plugin, k): as_text(v) for k, v in options.items()}
+
+
 def takes_plugin_options(command: Callable[..., T]) -> Callable[..., T]:
     """Add ``--set`` and ``--config`` to a command, which gets them as ``given``."""
 
@@ -133,6 +161,26 @@ def takes_plugin_options(command: Callable[..., T]) -> Callable[..., T]:
         return command(given=GivenOptions(set_flags, config), **arguments)
 
     return call
+
+
+def _apart_from_server(
+    plugin: Plugin, owner: str, options: dict[str, Any], flagged: dict[str, Any]
+) -> dict[str, Any]:
+    """Return options that lead to no server's store. ``flagged`` has the flags' alone."""
+    if isinstance(plugin, ConsensusPlugin) and plugin.external_log is not None:
+        store = plugin.external_log.store_option  # Each command names its own.
+        return {k: v for k, v in options.items() if k != store or k in flagged}
+    if isinstance(plugin, BackendPlugin | WalPlugin):
+        given_places = fixed_places(plugin, flagged)
+        for name in fixed_places(plugin, options):
+            if name not in given_places:
+                raise ServerPlaceError(
+                    f"{owner} was not opened, because its option {name!r} in the file or "
+                    "a variable may point to a server's store; if that place is for "
+                    f"tests, give it with --set, or put {STORE} into it for doctor and "
+                    "the suite"
+                )
+    return options
 
 
 def _read_file(path: Path) -> Iterator[PluginOption]:

@@ -18,7 +18,11 @@ from msgspec.structs import asdict
 
 from revstore.cli import output
 from revstore.cli.new_plugin import EXAMPLES, make_repository
-from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
+from revstore.cli.plugin_options import (
+    GivenOptions,
+    ServerPlaceError,
+    takes_plugin_options,
+)
 from revstore.common import logs
 from revstore.common.extras import arrow_obstacle, install_hint
 from revstore.common.suggest import did_you_mean
@@ -140,11 +144,15 @@ def doctor(given: GivenOptions, name: str, as_json: bool) -> None:
     results, lines = [], []
     broken = 0
     reports = _find_reports(manager, name) if name else installed_plugins(manager)
-    options = [given.of(report.kind, report.name) for report in reports]
+    options = [_doctor_options(given, report) for report in reports]
     given.check_used()
     for report, values in zip(reports, options, strict=True):
-        problem = diagnose(manager, report, values)
-        is_skipped = bool(problem) and not name and report.status == "driver missing"
+        if isinstance(values, ServerPlaceError):
+            problem, is_skipped = str(values), True
+        else:
+            problem = diagnose(manager, report, values)
+            lacks_driver = report.status == "driver missing"
+            is_skipped = bool(problem) and not name and lacks_driver
         broken += bool(problem) and not is_skipped
         results.append(
             {
@@ -166,6 +174,16 @@ def doctor(given: GivenOptions, name: str, as_json: bool) -> None:
         output.warn(f"clusters cannot run here: {obstacle}")
     if broken:
         raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
+
+
+def _doctor_options(
+    given: GivenOptions, report: PluginReport
+) -> dict[str, Any] | ServerPlaceError:
+    """Return a plugin's options, or the reason not to open it."""
+    try:
+        return given.of(report.kind, report.name)
+    except ServerPlaceError as exc:
+        return exc
 
 
 def _details(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import json
 import signal
 import socket
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack
@@ -16,7 +15,8 @@ from typing import Protocol, runtime_checkable
 
 import click
 
-from revstore.cli.plugin_options import GivenOptions, takes_plugin_options
+from revstore.cli import output
+from revstore.cli.plugin_options import GivenOptions, as_variables, takes_plugin_options
 from revstore.client import connect
 from revstore.client.raw import cancel_all
 from revstore.errors import ConfigError, PluginError, RevstoreError
@@ -114,6 +114,11 @@ def demo(
             data_dir or stack.enter_context(TemporaryDirectory(prefix="revstore-demo-"))
         )
         root.mkdir(parents=True, exist_ok=True)
+        if capabilities.external_log:
+            directory = root / consensus if data_dir else None
+            service = _start_log_service(plugins, consensus, directory, given, stack)
+            # Its options come last, or the members could join a server's store.
+            environments = [variables | service for variables in environments]
         members = [
             DemoMember(
                 root / f"m{n + 1}", backend, host, port + PORT_STEP * n, environments[n]
@@ -121,11 +126,7 @@ def demo(
             for n, backend in enumerate(names)
         ]
         flags = [f"--consensus={consensus}", f"--peer-transport={peer_transport}"]
-        if capabilities.external_log:
-            directory = root / consensus if data_dir else None
-            config = _start_log_service(plugins, consensus, directory, root, stack)
-            flags.append(f"--config={config}")
-        else:
+        if not capabilities.external_log:
             urls = ",".join(f"{m.name}={m.peer_url}" for m in members)
             flags += [
                 f"--initial-cluster={urls}",
@@ -139,10 +140,10 @@ def _start_log_service(
     plugins: PluginManager,
     consensus: str,
     directory: Path | None,
-    root: Path,
+    given: GivenOptions,
     stack: ExitStack,
-) -> Path:
-    """Run the service for an external log; return a file that configures it."""
+) -> dict[str, str]:
+    """Run the service for an external log; return the variables that point to it."""
     temporary = find_driver(plugins, consensus).temporary
     if temporary is None:
         raise ConfigError(
@@ -151,12 +152,10 @@ def _start_log_service(
     click.echo(f"starting a temporary {consensus} service")
     options = stack.enter_context(temporary(directory))
     open_external_log(plugins, consensus, options).close()  # Checks for the driver.
+    for name in sorted(options.keys() & given.of("consensus", consensus).keys()):
+        output.warn(f"the demo has its own service, and ignores {consensus}.{name}")
     # The options may contain a password, which a command line would reveal.
-    path = root / "demo.toml"
-    path.touch(0o600)
-    lines = [f"{key} = {json.dumps(value)}" for key, value in options.items()]
-    path.write_text("\n".join([f"[consensus.{consensus}]", *lines, ""]))
-    return path
+    return as_variables(consensus, options)
 
 
 def _first_free_port(host: str, members: int) -> int:

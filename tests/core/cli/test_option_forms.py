@@ -1,7 +1,5 @@
 """Every command takes a plugin's options as flags, variables and files, tables too."""
 
-import json
-import shlex
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +12,7 @@ from revstore.errors import ConfigError
 from revstore.plugin.options import SECRET, OptionText, convert_options
 from revstore.redaction import redact
 from revstore_bench.subjects import EMBEDDED, parse_subjects
+from tests.core.cli.option_forms import give
 
 FORMS = ("flag", "flag with kind", "variable", "file", "file in a variable")
 
@@ -65,21 +64,6 @@ def test_entries_of_a_secret_table_are_secret():
     """A driver may quote one entry alone."""
     convert(("keys", '{a = "first-entry-of-keys"}'), ("keys.b", "second-entry-of-keys"))
     assert "entry" not in redact("first-entry-of-keys second-entry-of-keys")
-
-
-def give(form, monkeypatch, kind, plugin, option, value):
-    """Set an option in one form, and return the flags that it needs."""
-    if form.startswith("flag"):
-        prefix = f"{kind}." if form == "flag with kind" else ""
-        return shlex.quote(f"--set={prefix}{plugin}.{option}={value}")
-    if form == "variable":
-        monkeypatch.setenv(f"REVSTORE_SET_{plugin}_{option}".upper(), str(value))
-        return ""
-    Path("it.toml").write_text(f"[{kind}.{plugin}]\n{option} = {json.dumps(value)}\n")
-    if form == "file":
-        return "--config=it.toml"
-    monkeypatch.setenv("REVSTORE_CONFIG", "it.toml")
-    return ""
 
 
 @pytest.mark.slow

@@ -31,11 +31,11 @@ def test_demo(tmp_path: Path) -> None:
             [member] = psutil.Process(demo.pid).children()
             flags = dict(word.partition("=")[::2] for word in member.cmdline())
             assert "postgresql://" not in f"{flags}"
-            options = Path(flags["--config"]).read_text()
+            url = member.environ()["REVSTORE_SET_POSTGRES_URL"]
         finally:
             os.kill(demo.pid, signal.SIGINT)
             assert demo.wait() == 0
-    port = int(options.rpartition(":")[2].partition("/")[0])
+    port = int(url.rpartition(":")[2].partition("/")[0])
     assert port not in [
         c.laddr.port for c in psutil.net_connections() if c.status == "LISTEN"
     ]
