@@ -20,7 +20,7 @@ import msgspec
 
 from revstore.common.paths import absolute_path
 from revstore.common.suggest import close_matches
-from revstore.errors import ConfigError, PluginError
+from revstore.errors import ConfigError, PluginError, UsageError
 from revstore.plugin.kinds import ALL_KINDS
 from revstore.plugin.option_spellings import field_name, parse_container, parse_spelling
 from revstore.redaction import REDACTED, add_secret, redact
@@ -218,7 +218,7 @@ def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
             strict=not _has_text(value),
             dec_hook=_decode,
         )
-    except (msgspec.ValidationError, ValueError) as exc:
+    except (msgspec.ValidationError, ValueError, UsageError) as exc:
         shown = REDACTED if is_secret(expected) else repr(value)
         raise ConfigError(
             f"option {name!r} for {owner}: {exc}; the value is {shown}"

@@ -80,6 +80,11 @@ def test_key_in_place_of_its_path_is_not_repeated(form):
             assert word[10:20] not in error
 
 
+def test_empty_path_names_its_option():
+    """A script's variable may be unset."""
+    assert "option 'key_file' for layer 'encrypt'" in refusal("")
+
+
 def test_pipe_is_refused():
     """It would be empty when the key is read again."""
     reading, writing = os.pipe()
