@@ -7,9 +7,9 @@ from functools import partial
 import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from revstore.errors import ApiError
+from revstore.errors import NO_LEADER, ApiError
 from revstore.interfaces.transport import Call
-from revstore_member.api.messages import on_success
+from revstore_member.api.messages import on_success, parse
 from revstore_member.replica.policies.quota_report import (
     QUOTAS_PATH,
     PrefixUsage,
@@ -20,8 +20,9 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
 
 
-def serve(replica: Replica, call: Call) -> None:
+def serve(replica: Replica, call: Call, message: bytes) -> None:
     try:
+        parse(BytesValue.FromString, message)
         replica.auth.check_admin(replica.authenticate(call.metadata()))
     except ApiError as error:
         replica.events.call_failed.notify(QUOTAS_PATH, call, error)
@@ -32,9 +33,13 @@ def serve(replica: Replica, call: Call) -> None:
         body = BytesValue(value=msgspec.json.encode(_make_report(replica)))
         call.reply(body.SerializeToString())
 
-    # The meter gets the events of the latest entries only after their responses.
-    done = on_success(call, reply)
-    replica.read(lambda error: replica.schedule(partial(done, error)))
+    def on_read(error: ApiError | None) -> None:
+        # Without a leader, the member still enforces the quotas on what it has applied.
+        failure = None if error == NO_LEADER else error
+        # The meter gets the events of the latest entries only after their responses.
+        replica.schedule(partial(on_success(call, reply), failure))
+
+    replica.read(on_read)
 
 
 def _make_report(replica: Replica) -> QuotaReport:

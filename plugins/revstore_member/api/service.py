@@ -116,4 +116,4 @@ def build_table(
 def _report_quotas(replica: Replica, call: Call, message: bytes) -> None:
     from revstore_member.api import quota_usage  # Most members never need it.
 
-    quota_usage.serve(replica, call)
+    quota_usage.serve(replica, call, message)
