@@ -20,6 +20,7 @@ from revstore.recipes import (
 )
 from revstore_library.store.api_errors import typed_error
 from revstore_library.store.background import AsyncFlow
+from revstore_library.store.recipes.sync import registration
 from tests.plugins.library.store.stores import (
     as_async,
     as_function,
@@ -343,6 +344,22 @@ async def test_registered_key_comes_back(store):
     assert not key.is_registered
     assert await has_keys(store, 0)
     assert set(await store.leases()) <= leases
+
+
+def test_lease_that_expires_before_the_registration(revstore_store, monkeypatch):
+    """The process is paused between the grant and the write."""
+    store, claim_lease, paused = revstore_store, registration.claim_lease, []
+
+    def claim_and_pause(*args):
+        lease = claim_lease(*args)
+        if not paused:
+            paused.append(lease)
+            store.revoke(lease.id)
+        return lease
+
+    monkeypatch.setattr(registration, "claim_lease", claim_and_pause)
+    with Registration(store, "a", "value"):
+        assert store.get("a").lease not in (0, paused[0].id)
 
 
 def test_two_registrations_do_not_fight(revstore_store, caplog):

@@ -8,7 +8,7 @@ from typing import Generic, NoReturn, Self
 
 from revstore.common import logs
 from revstore.common.closing import AsyncClosing
-from revstore.errors import RevstoreError, UsageError
+from revstore.errors import LeaseNotFoundError, RevstoreError, UsageError
 from revstore_library.store.aio.lease import AsyncLease
 from revstore_library.store.aio.store import AsyncBaseStore
 from revstore_library.store.arguments import to_number
@@ -161,6 +161,15 @@ class AsyncRegistration(AsyncClosing, Generic[W]):
         With one lease for each write, a restore of an older value also loses the lease.
         """
         value = self._value if value is None else value
+        while True:
+            # The lease can expire before the write, if the process is paused.
+            with suppress(LeaseNotFoundError):
+                await self._write_with_new_lease(conditions, value)
+                return
+
+    async def _write_with_new_lease(
+        self, conditions: list[Compare], value: bytes
+    ) -> None:
         lease = await claim_lease(self._store, self._ttl_s)
         unused: AsyncLease | None = lease
         try:

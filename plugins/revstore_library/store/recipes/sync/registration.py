@@ -9,7 +9,7 @@ from typing import Generic, NoReturn, Self
 
 from revstore.common import logs
 from revstore.common.closing import Closing
-from revstore.errors import RevstoreError, UsageError
+from revstore.errors import LeaseNotFoundError, RevstoreError, UsageError
 from revstore_library.store.arguments import to_number
 from revstore_library.store.background import Background, Mutex
 from revstore_library.store.recipes.sync.access import (
@@ -160,6 +160,13 @@ class Registration(Closing, Generic[W]):
         With one lease for each write, a restore of an older value also loses the lease.
         """
         value = self._value if value is None else value
+        while True:
+            # The lease can expire before the write, if the process is paused.
+            with suppress(LeaseNotFoundError):
+                self._write_with_new_lease(conditions, value)
+                return
+
+    def _write_with_new_lease(self, conditions: list[Compare], value: bytes) -> None:
         lease = claim_lease(self._store, self._ttl_s)
         unused: Lease | None = lease
         try:
