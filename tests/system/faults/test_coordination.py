@@ -75,6 +75,8 @@ class Government:
         self.terms = []
         self.outcomes = Counter()
         self.regular_writes = 0
+        self.is_canceled = threading.Event()
+        """A canceled term is lost, but leads until it is released."""
 
     def lead(self, leadership):
         self.terms.append((leadership, leadership.holds))
@@ -84,7 +86,7 @@ class Government:
         for leadership, old_holds in self.terms.copy():
             # A paused process would use the condition that it got at first.
             self.write(leadership.fence, old_holds)
-            was_lost = leadership.lost
+            was_lost = leadership.lost and not self.is_canceled.is_set()
             if self.write(leadership.fence, leadership.holds):
                 assert not was_lost
                 self.regular_writes += 1
@@ -127,6 +129,7 @@ def test_faults(tmp_path, kind):
         running.callback(stop.set)
         for election in (*candidates, observer):
             running.callback(election.cancel)
+        running.callback(government.is_canceled.set)
 
         def wait(condition, what):
             def check():

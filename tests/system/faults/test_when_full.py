@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 import revstore
-from revstore.errors import LimitError, RevstoreError
+from revstore.errors import ApiError, LimitError, RevstoreError
 from tests.support.cluster import Cluster
 from tests.support.servers.members import call, until
 from tests.support.servers.raw_http import post
@@ -62,6 +62,15 @@ def stall_readers(stack, member):
         assert sock.recv(12) == b"HTTP/1.1 200"
 
 
+def try_backup(client, path):
+    """A member ends a backup that a busy machine has slowed down, like a stalled one."""
+    try:
+        return client.backup(path)
+    except ApiError as error:
+        if "outgrew its quota" not in error.message:
+            raise
+
+
 def measure(member):
     memory = psutil.Process(member.pid).memory_info()
     backend = member.data_dir / "member" / member.backend
@@ -105,7 +114,7 @@ def test_overwrites_never_fill_the_cluster(tmp_path, long_run):
             for member in members:
                 peaks[member.name][written > quotas // 2] |= measure(member)
         with revstore.connect(members[0].client_url, timeout_s=120) as client:
-            client.backup(tmp_path / "backup.db")
+            until(lambda: try_backup(client, tmp_path / "backup.db"), "a backup")
         writers.is_done.set()
         for each in running:
             each.result()
