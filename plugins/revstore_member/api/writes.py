@@ -42,7 +42,7 @@ from revstore_member.state.apply.requests import (
 )
 from revstore_member.state.auth.info import AuthInfo
 from revstore_member.state.plans import PutPlan, TxnPlan, is_small, plan_txn
-from revstore_member.state.requests import OnApplied, Tag
+from revstore_member.state.requests import GroupReplies, OnApplied, Tag
 
 PUT_COST = 256
 """etcd's estimate of the bytes that a put adds, on top of its key and value."""
@@ -148,12 +148,22 @@ class Writes:
         info: AuthInfo | None,
     ) -> bool:
         """Propose authorized requests as a group, or return False."""
-        policies = self.replica.policies
-        if policies is not None and any(map(policies.covers, plans)):
+        replica, policies = self.replica, self.replica.policies
+        if not all(map(is_small, plans)):
             return False
-        return all(map(is_small, plans)) and self.replica.propose_group(
-            self._tag, data, plans, _Replies(self.replica, calls), info
+        if policies is None or not any(map(policies.covers, plans)):
+            replies = _Replies(replica, calls)
+            return replica.propose_group(self._tag, data, plans, replies, info)
+        if not all(map(policies.covers, plans)):
+            return False  # The others must not wait for a policy.
+        policies.submit_group(
+            plans,
+            _GroupCalls(replica, calls, self._tag, data, plans, info),
+            sizes=map(len, data),
+            user=info.username if info else "",
+            is_unlock=NESTED in calls.metadata(),
         )
+        return True
 
     def _ask_policies(
         self,
@@ -295,6 +305,27 @@ class _Replies(msgspec.Struct):
 
     def split(self) -> list[OnApplied]:
         return [reply_callback(self.replica, call) for call in self.calls.split()]
+
+
+class _GroupCalls(_Replies):
+    """Implements ``policies.groups.GroupCalls``."""
+
+    tag: int
+    payloads: Sequence[bytes]
+    plans: Sequence[Any]
+    info: AuthInfo | None
+
+    def propose(self, number: int, done: OnApplied) -> None:
+        payload, plan = self.payloads[number], self.plans[number]
+        self.replica.propose(self.tag, payload, plan, done, self.info)
+
+    def maybe_propose_all(self, replies: GroupReplies) -> bool:
+        return self.replica.propose_group(
+            self.tag, self.payloads, self.plans, replies, self.info
+        )
+
+    def is_cancelled(self, number: int) -> bool:
+        return self.calls.split()[number].cancelled()
 
 
 def _puts(plans: Iterable[object]) -> Iterator[PutPlan]:

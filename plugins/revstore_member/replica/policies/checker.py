@@ -137,7 +137,7 @@ class Checker:
             batch.prefixes,
             batch.forecast,
         )
-        puts = [put for put in operations.puts if prefixes.of(put.key)]
+        puts = [put for put in operations.puts if prefixes.covers(put.key)]
         deletes = list(filter(prefixes.is_touched_by, operations.deletes))
         effect = forecast.effect(operations.branches) if forecast else Effect({}, {})
         reader = _Reader(self._start_read, forecast, effect)

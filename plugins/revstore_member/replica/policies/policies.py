@@ -11,7 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -25,10 +25,12 @@ from revstore.interfaces.policy import Policy
 from revstore.types import ApplyResult, Event
 from revstore_member.replica.components import Component
 from revstore_member.replica.member_state import Lifecycle
+from revstore_member.replica.policies.groups import AcceptedWrites, Group, GroupCalls
 from revstore_member.replica.policies.meter import PrefixMeter
 from revstore_member.replica.policies.operations import (
     Operations,
     may_touch,
+    plain_operations,
     read_operations,
 )
 from revstore_member.replica.policies.policy_queue import PolicyQueue
@@ -61,6 +63,7 @@ class _Submission(msgspec.Struct, eq=False):
     is_unlock: bool
     is_cancelled: Callable[[], bool]
     propose: Callable[[OnApplied], None]
+    """Passes the write to ``AcceptedWrites``."""
     done: OnApplied
     deadline: float
 
@@ -103,13 +106,14 @@ class Policies(Component):
         self.queues = [make_queue(name, policy) for name, policy in policies.items()]
         self.queues.append(make_queue(QUOTA, PrefixQuotas({})))
         self.quotas: QuotasByPrefix = {}
+        self._accepted = AcceptedWrites(shell)
         self._undecided: set[_Submission] = set()
         self._undecided_bytes = 0
         self._update_prefixes()
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._undecided)
+        return bool(self._undecided) or self._accepted.is_holding
 
     def covers(self, plan: object) -> bool:
         """Return False if a write can be proposed without ``submit``."""
@@ -130,23 +134,44 @@ class Policies(Component):
 
         ``is_unlock`` marks a call of the lock and election services.
         """
-        if self._undecided_bytes > WAITING_BYTES_MAX:
-            done(errors.TOO_MANY_REQUESTS)
-            return
-        deadline = self._clock.now() + self._timeout_s
         submission = _Submission(
             plan,
             size + CALL_BYTES,
             user,
             is_unlock,
             is_cancelled,
-            propose,
+            partial(self._accepted.propose, propose),
             done,
-            deadline,
+            self._clock.now() + self._timeout_s,
         )
-        self._undecided.add(submission)
-        self._undecided_bytes += submission.memory_bytes
-        self._reads.read(partial(self._on_caught_up, submission))
+        self._admit([submission])
+
+    def submit_group(
+        self,
+        plans: Sequence[object],
+        calls: GroupCalls,
+        *,
+        sizes: Iterable[int],
+        user: str,
+        is_unlock: bool,
+    ) -> None:
+        """Like ``submit``, for small writes that have arrived together."""
+        group = Group(calls, len(plans))
+        deadline = self._clock.now() + self._timeout_s
+        submissions = [
+            _Submission(
+                plan,
+                size + CALL_BYTES,
+                user,
+                is_unlock,
+                partial(group.is_cancelled, number),
+                partial(self._accepted.propose_in_group, group, number),
+                partial(group.reply, number),
+                deadline,
+            )
+            for number, (plan, size) in enumerate(zip(plans, sizes, strict=True))
+        ]
+        self._admit(submissions)
 
     def set_quotas(self, roles: Sequence[str]) -> None:
         """Take over the quotas that these roles store."""
@@ -159,7 +184,8 @@ class Policies(Component):
             if amounts != self.quotas.get(prefix):
                 LOG.info("limiting a prefix", prefix=show(prefix), **amounts)
         self.quotas = quotas
-        self.queues[-1].use(PrefixQuotas(quotas))
+        policy = PrefixQuotas(quotas)
+        self.queues[-1].use(policy, policy.has_room)
         self._update_prefixes()
 
     def follow(self, events: Sequence[Event]) -> None:
@@ -176,6 +202,7 @@ class Policies(Component):
 
     def on_stopped(self) -> None:
         error = self._lifecycle.stop_error()
+        self._accepted.release()  # The proposer fails them.
         for queue in self.queues:
             queue.fail_all(error)
         for submission in list(self._undecided):
@@ -192,20 +219,40 @@ class Policies(Component):
         self._prefixes = PrefixSet(prefixes(self.queues))
         self.meter.track(prefixes([queue for queue in self.queues if queue.measures]))
 
-    def _on_caught_up(self, submission: _Submission, error: ApiError | None) -> None:
+    def _admit(self, submissions: Sequence[_Submission]) -> None:
+        admitted = []
+        for submission in submissions:
+            if self._undecided_bytes > WAITING_BYTES_MAX:
+                submission.done(errors.TOO_MANY_REQUESTS)
+            else:
+                self._undecided_bytes += submission.memory_bytes
+                admitted.append(submission)
+        if admitted:
+            self._undecided.update(admitted)
+            self._reads.read(partial(self._on_caught_up, admitted))
+
+    def _on_caught_up(
+        self, submissions: Sequence[_Submission], error: ApiError | None
+    ) -> None:
+        for submission in submissions:
+            if error is not None:
+                self._finish(submission, error)
+            elif submission not in self._undecided:
+                continue
+            elif operations := plain_operations(submission.plan):
+                self._begin_review(submission, operations)
+            else:
+                self._read_operations(submission)
+
+    def _read_operations(self, submission: _Submission) -> None:
         def steps() -> Steps[Operations]:
             read = self._store.read(
                 lambda txn: read_operations(submission.plan, txn.view)
             )
             return (yield from read)
 
-        if error is None:
-            begin = partial(self._begin_review, submission)
-            self._long_reads.run(
-                steps(), begin, lambda: submission not in self._undecided
-            )
-        else:
-            self._finish(submission, error)
+        begin = partial(self._begin_review, submission)
+        self._long_reads.run(steps(), begin, lambda: submission not in self._undecided)
 
     def _begin_review(
         self, submission: _Submission, operations: Operations | ApiError

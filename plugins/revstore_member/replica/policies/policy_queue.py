@@ -10,6 +10,8 @@ Invariants:
    again at each tick. Other prefixes do not wait for it.
 4. A check that hangs loses its thread, and the next write gets a new one. Time is counted
    in ticks, so that a pause of the whole process does not look like a hang.
+5. A write needs no check if its prefixes have room even when it and all writes in flight
+   only add keys. It is accepted on the loop, but never ahead of an earlier write's batch.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from revstore import errors
 from revstore.common import logs
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.interfaces.policy import TIMEOUT_S, Policy
+from revstore.interfaces.policy import TIMEOUT_S, Policy, PrefixSize
 from revstore_member.replica.policies.checker import (
     Answer,
     CheckBatch,
@@ -55,6 +57,9 @@ REASON_CHARACTERS_MAX = 500
 TIMED_OUT = "it did not decide in time"
 COUNTING = "this member is still counting the prefix; try again"
 
+HasRoom = Callable[[bytes, PrefixSize], bool]
+"""See ``PrefixQuotas.has_room``. It runs on the loop, so it is never a plugin's code."""
+
 
 class PolicyQueue:
     """Runs on the member's loop."""
@@ -79,9 +84,10 @@ class PolicyQueue:
         self._waiting: deque[Review] = deque()
         self._postponed: list[Review] = []
         self._postponed_bytes = 0
-        self._in_flight: list[Review] = []
+        self._in_flight = _InFlight()
         self._batch: CheckBatch | None = None
         self._is_scheduled = False
+        self._is_delivering = False
         self._answers_seen = 0
         self._idle_ticks: int | None = None
         """The ticks since the thread's last answer; None unless it has a batch."""
@@ -93,15 +99,22 @@ class PolicyQueue:
         """The writes that were refused because the policy failed or took too long."""
         self.use(policy)
 
-    def use(self, policy: Policy) -> None:
+    def use(self, policy: Policy, has_room: HasRoom | None = None) -> None:
         """Replace the policy, from the next batch on."""
         self._policy = policy
+        self._has_room = has_room
         self.prefixes = PrefixSet(policy.prefixes)
         self.measures = bool(policy.measures)
 
     def add(self, review: Review) -> None:
-        self._waiting.append(review)
-        self.wake()
+        if self._in_flight.forgotten_at != self._meter.revision:
+            self._forget_measured()
+        is_idle = not (self._waiting or self._batch or self._is_delivering)
+        if is_idle and self._surely_fits(review):
+            self._accept(review)
+        else:
+            self._waiting.append(review)
+            self.wake()
 
     def wake(self) -> None:
         """Begin a batch soon, if one is due. Writes that arrive until then join it."""
@@ -140,7 +153,28 @@ class PolicyQueue:
 
     # ----- beginning a batch
 
+    def _surely_fits(self, review: Review) -> bool:
+        """Return whether a write can be accepted without a check (invariant 5)."""
+        if self._has_room is None:
+            return False
+        operations = review.operations
+        puts = self._in_flight.puts + len(operations.puts)
+        size = self._in_flight.put_bytes + operations.put_bytes
+        if puts > WINDOW_PUTS or size > WINDOW_BYTES:
+            return False
+        for prefix in self.prefixes.of_all([put.key for put in operations.puts]):
+            total = self._meter.totals.get(prefix)
+            if total is None:
+                return False
+            most = PrefixSize(total.keys + puts, total.bytes + size)
+            if not self._has_room(prefix, most):
+                return False
+        return True
+
     def _begin_batch(self) -> None:
+        self._forget_measured()
+        while self._waiting and self._surely_fits(self._waiting[0]):
+            self._accept(self._waiting.popleft())
         self._is_scheduled = False
         reviews = self._take_reviews()
         if not reviews:
@@ -156,9 +190,8 @@ class PolicyQueue:
 
     def _take_reviews(self) -> list[Review]:
         """Take the next writes that fit into the window."""
-        self._forget_measured()
-        puts = sum(len(review.operations.puts) for review in self._in_flight)
-        size = sum(review.operations.put_bytes for review in self._in_flight)
+        puts = self._in_flight.puts
+        size = self._in_flight.put_bytes
         reviews: list[Review] = []
         while self._waiting and len(reviews) < BATCH_WRITES:
             operations = self._waiting[0].operations
@@ -171,15 +204,14 @@ class PolicyQueue:
         return reviews
 
     def _forget_measured(self) -> None:
-        revision = self._meter.revision
-        self._in_flight = [each for each in self._in_flight if each.ended_at > revision]
+        self._in_flight.forget(self._meter.revision)
 
     def _add_forecast(self, batch: CheckBatch) -> Steps[None]:
         meter = self._meter
         view, totals = meter.view, meter.totals.copy()
         batch.revision = meter.revision
         self._forget_measured()
-        batch.in_flight = [review.operations.branches for review in self._in_flight]
+        batch.in_flight = [r.operations.branches for r in self._in_flight.reviews]
         writes = [*batch.in_flight, *(r.operations.branches for r in batch.reviews)]
         keys = {key for branches in writes for branch in branches for key in branch}
         sizes = {}
@@ -266,16 +298,18 @@ class PolicyQueue:
         """Act on the answers, and queue the writes after them, but for ``skipped``."""
         self._end_batch()
         self._waiting.extendleft(reversed(batch.reviews[len(answers) + skipped :]))
-        for review, answer in zip(batch.reviews, answers, strict=False):
-            self._act(review, answer, is_stale=batch.revision < review.revision)
+        self._is_delivering = True  # A response may lead to the next write at once.
+        try:
+            for review, answer in zip(batch.reviews, answers, strict=False):
+                self._act(review, answer, is_stale=batch.revision < review.revision)
+        finally:
+            self._is_delivering = False
         self.wake()
 
     def _act(self, review: Review, answer: Answer, *, is_stale: bool) -> None:
         match answer.decision:
             case Decision.ACCEPTED:
-                if self.measures and review.operations.puts:
-                    self._in_flight.append(review)
-                review.on_verdict(review, None)
+                self._accept(review)
             case Decision.UNCOUNTED:
                 self._postpone(review)
             case Decision.REFUSED_BY_SIZE if is_stale:
@@ -288,6 +322,11 @@ class PolicyQueue:
                 self._log("a policy failed, so a write was refused", answer.error)
                 kind = type(answer.error).__name__
                 self._fail(review, f"it failed with {kind}; see the member's log")
+
+    def _accept(self, review: Review) -> None:
+        if self.measures and review.operations.puts:
+            self._in_flight.add(review)
+        review.on_verdict(review, None)
 
     def _postpone(self, review: Review) -> None:
         is_full = len(self._postponed) >= POSTPONED_WRITES_MAX
@@ -312,3 +351,26 @@ class PolicyQueue:
     def _log(self, message: str, error: BaseException | None) -> None:
         if self._log_budget.take(self._shell.clock.now()):
             LOG.error(message, policy=self.name, exc_info=error)
+
+
+class _InFlight:
+    """The accepted writes that the meter may not have yet, and their sums."""
+
+    def __init__(self) -> None:
+        self.reviews: list[Review] = []
+        self.puts = 0
+        self.put_bytes = 0
+        self.forgotten_at = 0
+        """The revision of the last ``forget``."""
+
+    def add(self, review: Review) -> None:
+        self.reviews.append(review)
+        self.puts += len(review.operations.puts)
+        self.put_bytes += review.operations.put_bytes
+
+    def forget(self, revision: int) -> None:
+        """Remove the writes that have ended by a revision."""
+        self.forgotten_at = revision
+        self.reviews = [each for each in self.reviews if each.ended_at > revision]
+        self.puts = sum([len(each.operations.puts) for each in self.reviews])
+        self.put_bytes = sum([each.operations.put_bytes for each in self.reviews])

@@ -21,9 +21,21 @@ class PrefixSet:
         size = len(key)
         return [key[:n] for n in self._lengths if n <= size and key[:n] in prefixes]
 
+    def of_all(self, keys: Iterable[bytes]) -> frozenset[bytes]:
+        """Return the prefixes that any of the keys has."""
+        starts = [key[:length] for key in keys for length in self._lengths]
+        return self.prefixes.intersection(starts)
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether the key has one of the prefixes."""
+        for length in self._lengths:  # noqa: SIM110 - a generator takes twice as long
+            if key[:length] in self.prefixes:
+                return True
+        return False
+
     def is_touched_by(self, delete: DeleteOperation) -> bool:
         if not delete.end:
-            return bool(self.of(delete.key))
+            return self.covers(delete.key)
         return any(map(delete.touches, self.prefixes))
 
 

@@ -1,11 +1,18 @@
-"""The quotas for prefixes. They are a policy, and use nothing but its contract."""
+"""The quotas for prefixes. They are a policy, whose check uses only the contract."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from math import inf
 
-from revstore.interfaces.policy import Policy, Refusal, StoreReader, WriteRequest
+from revstore.interfaces.policy import (
+    Policy,
+    PrefixSize,
+    Refusal,
+    StoreReader,
+    WriteRequest,
+)
 
 JOB_ALLOWANCE = {"keys": 1000, "bytes": 256 << 10}
 """A worker must write a claim before it can remove a job. Without this much room beyond
@@ -24,6 +31,12 @@ class PrefixQuotas(Policy):
         """``quotas`` has the limit on ``keys``, on ``bytes`` or on both, by prefix."""
         self._quotas = quotas
         self.prefixes = tuple(quotas)
+
+    def has_room(self, prefix: bytes, size: PrefixSize) -> bool:
+        """Return whether ``check`` lets a prefix grow to this size by any write."""
+        limits = self._quotas[prefix]
+        has_keys_left = size.keys <= limits.get("keys", inf)
+        return has_keys_left and size.bytes <= limits.get("bytes", inf)
 
     def check(self, write: WriteRequest, store: StoreReader) -> None:
         is_claim = all(_JOB_RECORD.fullmatch(put.key) for put in write.puts)
