@@ -141,14 +141,17 @@ def entries_of(snapshot: MirrorSnapshot[Any] | None) -> OrderedMap[MirrorEntry]:
 def with_changes(
     snapshot: MirrorSnapshot[V],
     changes: Mapping[bytes, MirrorEntry | None],
+    new_errors: Mapping[bytes, CodecError],
     revision: int,
 ) -> MirrorSnapshot[V]:
-    """Return the snapshot that follows from the changes; None deletes a key."""
+    """Return the snapshot that follows from the changes; None deletes a key.
+
+    ``new_errors`` repeats those of the changes that have an error.
+    """
     known = snapshot._errors
-    errors = {
-        key: error
-        for key, entry in changes.items()
-        if (error := _error_of(entry)) or (known and known.get(key))
-    }
+    errors: dict[bytes, CodecError | None] = {}
+    if known:
+        errors = {key: None for key in changes if known.get(key)}
+    errors.update(new_errors)
     entries = snapshot._entries.updated(changes)
     return MirrorSnapshot(revision, entries, known.updated(errors))

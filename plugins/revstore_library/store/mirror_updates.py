@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
-from typing import Generic
+from typing import Any, Generic
 
 from revstore.common import logs
 from revstore.errors import CodecError
@@ -59,10 +59,13 @@ class Listing(Generic[V]):
     def add(self, revision: int, pairs: Iterable[KeyValue]) -> None:
         """Take the next pairs, in key order."""
         self._revision = revision
-        for pair in pairs:
-            known = self._advance_to(pair.key)
-            if known is None or known.fingerprint != hash(pair):
-                self._changes[pair.key] = pair
+        if self._next_known is None:  # So it is for all of a first listing.
+            self._changes.update({pair.key: pair for pair in pairs})
+        else:
+            for pair in pairs:
+                known = self._advance_to(pair.key)
+                if known is None or known.fingerprint != hash(pair):
+                    self._changes[pair.key] = pair
         if len(self._changes) >= STEP_KEYS:
             self._apply_changes()
 
@@ -97,20 +100,24 @@ def _apply(
     revision: int,
     converter: Converter[V],
 ) -> MirrorSnapshot[V]:
-    changes: dict[bytes, MirrorEntry | None] = dict.fromkeys(pairs)
-    undecodable: list[bytes] = []
+    changes: dict[bytes, MirrorEntry | None] = {}
+    undecodable: dict[bytes, CodecError] = {}
+    has_codec = converter.codec is not None
     for key, pair in pairs.items():
-        if pair is not None:
-            try:
-                changes[key] = MirrorEntry(converter.load(pair), hash(pair))
-            except CodecError as error:
-                # The copy has no traceback, which would keep old snapshots alive.
-                changes[key] = MirrorEntry(copy(error), hash(pair))
-                undecodable.append(key)
+        if pair is None:
+            changes[key] = None
+            continue
+        content: KeyValue[Any] | CodecError
+        try:
+            content = converter.load(pair) if has_codec else pair
+        except CodecError as error:
+            # The copy has no traceback, which would keep old snapshots alive.
+            content = undecodable[key] = copy(error)
+        changes[key] = MirrorEntry(content, hash(pair))
     if undecodable:
         # The codec's message is left out, because it may quote a secret.
         LOG.warn(
             f"a mirror cannot decode {len(undecodable)} of its values, such as that of "
-            f"{undecodable[0]!r}; its snapshot's errors have the reasons"
+            f"{next(iter(undecodable))!r}; its snapshot's errors have the reasons"
         )
-    return with_changes(snapshot, changes, revision)
+    return with_changes(snapshot, changes, undecodable, revision)

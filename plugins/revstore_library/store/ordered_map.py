@@ -7,6 +7,7 @@ the dicts that it changes, so a reader keeps its own version without a lock or a
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
@@ -46,16 +47,14 @@ class OrderedMap(Generic[T]):
             return self
         starts = self._starts
         chunks = self._chunks.copy()
-        copied: set[int] = set()
-        for key, value in changes.items():
-            index = bisect_right(starts, key) - 1
-            if index not in copied:
-                copied.add(index)
-                chunks[index] = chunks[index].copy()
-            if value is None:
-                chunks[index].pop(key, None)
-            else:
-                chunks[index][key] = value
+        copied = self._by_chunk(changes)
+        for index, part in copied.items():
+            chunk = chunks[index] = chunks[index].copy()
+            for key, value in part.items():
+                if value is None:
+                    chunk.pop(key, None)
+                else:
+                    chunk[key] = value
         growth = sum(len(chunks[index]) - len(self._chunks[index]) for index in copied)
         if uneven := [index for index in copied if _is_uneven(chunks, index)]:
             starts = starts.copy()
@@ -74,6 +73,18 @@ class OrderedMap(Generic[T]):
         keys += before.keys() - after.keys()
         for key in sorted(keys):
             yield key, before.get(key), after.get(key)
+
+    def _by_chunk(
+        self, changes: Mapping[bytes, T | None]
+    ) -> Mapping[int, Mapping[bytes, T | None]]:
+        """Return the changes by the index of their chunk."""
+        starts = self._starts
+        if min(changes) >= starts[-1]:  # A listing only appends, and needs no search.
+            return {len(starts) - 1: changes}
+        parts: dict[int, dict[bytes, T | None]] = defaultdict(dict)
+        for key, value in changes.items():
+            parts[bisect_right(starts, key) - 1][key] = value
+        return parts
 
     def _unshared_with(self, other: OrderedMap[T]) -> dict[bytes, T]:
         shared = set(map(id, other._chunks))
