@@ -242,7 +242,7 @@ def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Respon
     if not query.end:
         return header + key_body(query, replica.store.get(query.key, query.revision))
     response = _RangeResponse(header)
-    scan = replica.store.begin_range(query, response.add)
+    scan = replica.store.begin_range(query, response.add, response.add_kvs)
     if isinstance(scan, Totals):
         return response.finish(scan)[0]
     return LongResponse(_in_steps(replica, scan, response.finish), response)
@@ -251,18 +251,29 @@ def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Respon
 class _RangeResponse(RowBytes):
     """Collects a range's rows. A typical response is written in one piece."""
 
-    __slots__ = ("_header", "_rows", "_size", "_written")
+    __slots__ = ("_encoded", "_rows", "_size", "_written")
 
     def __init__(self, header: bytes) -> None:
         self.count = 0
-        self._header = header
+        # The response consists of ``_written``, ``_encoded`` and ``_rows``, in order.
+        self._written: BytesIO | None = None
+        self._encoded = [header]
         self._rows: list[bytes] = []
         self._size = 0
-        self._written: BytesIO | None = None
+        """The size of the rows that are not in ``_written``."""
 
     def add(self, rows: list[bytes]) -> None:
         self._rows += rows
-        size = sum(map(len, rows))
+        self._grow(sum(map(len, rows)))
+
+    def add_kvs(self, pieces: list[bytes]) -> None:
+        if self._rows:
+            self._encoded.append(messages_field(_KVS_FIELD, self._rows))
+            self._rows = []
+        self._encoded += pieces
+        self._grow(sum(map(len, pieces)))
+
+    def _grow(self, size: int) -> None:
         self._size += size
         self.count += size
         is_large = self._size > PAGE_BYTES or len(self._rows) > 2 * PAGE_ROWS
@@ -271,15 +282,20 @@ class _RangeResponse(RowBytes):
 
     def finish(self, totals: Totals) -> list[bytes]:
         tail = totals_body(*totals)
-        if self._written is None:
-            return [messages_field(_KVS_FIELD, self._rows, self._header, tail)]
-        self._write(tail)
-        return [self._written.getvalue()]
+        if self._written is not None:
+            self._write(tail)
+            return [self._written.getvalue()]
+        if len(self._encoded) == 1:
+            return [messages_field(_KVS_FIELD, self._rows, self._encoded[0], tail)]
+        if self._rows:
+            tail = messages_field(_KVS_FIELD, self._rows, b"", tail)
+        return [b"".join([*self._encoded, tail])]
 
     def _write(self, tail: bytes) -> None:
         self._written = self._written or BytesIO()
-        self._written.write(messages_field(_KVS_FIELD, self._rows, self._header, tail))
-        self._header = b""
+        self._written.writelines(self._encoded)
+        self._written.write(messages_field(_KVS_FIELD, self._rows, b"", tail))
+        self._encoded = []
         self._rows = []
         self._size = 0
 

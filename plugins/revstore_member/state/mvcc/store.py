@@ -38,6 +38,7 @@ from revstore_member.state.mvcc.reads.key_ranges import ALL_KEYS, KeyRanges
 from revstore_member.state.mvcc.reads.query import RangeQuery, RangeResult, bounds
 from revstore_member.state.mvcc.reads.ranges import (
     FIRST_ROWS,
+    KvsCallback,
     RowCallback,
     Totals,
     is_plain,
@@ -47,6 +48,7 @@ from revstore_member.state.mvcc.reads.ranges import (
 )
 from revstore_member.state.mvcc.reads.view import ReadTxn, View
 from revstore_member.state.mvcc.rows.meta_row import read_state
+from revstore_member.state.mvcc.rows.records import decode_key
 from revstore_member.state.mvcc.rows.recoveries_row import (
     RECOVERIES_KEY,
     decode_recoveries,
@@ -196,12 +198,13 @@ class Store(Head):
         return RangeResult(rows, more, count, self.revision)
 
     def begin_range(
-        self, query: RangeQuery, emit: RowCallback
+        self, query: RangeQuery, emit: RowCallback, emit_kvs: KvsCallback | None = None
     ) -> Totals | Steps[Totals]:
         """Read a range at one revision, incrementally unless it is short.
 
-        ``emit`` receives the rows page by page. Writes, flushes and compactions may run
-        between steps without affecting the result.
+        ``emit`` receives the rows page by page, except for the pages that are cheaper
+        to pass to ``emit_kvs``. Writes, flushes and compactions may run between steps
+        without affecting the result.
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV, never raised by later steps.
@@ -216,17 +219,28 @@ class Store(Head):
             limit = query.limit
             first_rows = PAGE_ROWS if query.keys_only else FIRST_ROWS
             page_limit = limit if 0 < limit < first_rows else first_rows
-            rows, resume = self.layers.page(
-                *span, resolved, page_limit, query.keys_only
-            )
-            emit(rows)
+            emit_kvs = None if query.keys_only else emit_kvs
+            lo, hi = span
+            layers = self.layers
+            if emit_kvs and (
+                framed := layers.maybe_frame_page(lo, hi, resolved, page_limit)
+            ):
+                pieces, count, last, resume = framed
+                emit_kvs(pieces)
+            else:
+                rows, resume = layers.page(
+                    lo, hi, resolved, page_limit, query.keys_only
+                )
+                count = len(rows)
+                last = decode_key(rows[-1]) if rows and resume is not None else b""
+                emit(rows)
             if resume is None:
-                return Totals(False, len(rows))
+                return Totals(False, count)
             view = self.view(query.revision)
-            steps = read_plain(view, query, resume, span[1], emit, rows)
+            steps = read_plain(view, query, resume, hi, emit, emit_kvs, count, last)
             # At the limit only the count remains, which begins below, before writes
             # make this revision old. Further rows wait for the next step.
-            if len(rows) != limit:
+            if count != limit:
                 return self._pinned(resolved or self.revision, steps)
         # Most ranges are short, so the first step is often the only one.
         try:

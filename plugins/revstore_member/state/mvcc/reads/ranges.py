@@ -14,7 +14,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter
@@ -43,6 +43,8 @@ FIRST_ROWS = 128
 
 RowCallback = Callable[[list[bytes]], object]
 """Callback that receives each batch of result rows."""
+KvsCallback = Callable[[list[bytes]], object]
+"""Callback that receives a batch of rows as pieces of an encoded ``RangeResponse.kvs``."""
 
 
 class Totals(NamedTuple):
@@ -137,22 +139,31 @@ def read_plain(
     position: bytes | None,
     hi: bytes | None,
     emit: RowCallback,
-    sent: Sequence[bytes] = (),
+    emit_kvs: KvsCallback | None = None,
+    emitted: int = 0,
+    last_key: bytes = b"",
 ) -> Steps[Totals]:
-    """Emit rows in key order, page by page, after those that were already ``sent``."""
-    emitted = len(sent)
-    last = sent[-1] if sent else b""
+    """Emit rows in key order, page by page, after the ``emitted`` up to ``last_key``.
+
+    Each page goes to one of the two callbacks.
+    """
     limit = query.limit
     is_long = not query.keys_only and not 0 < limit <= view.page_rows
     step_rows = FIRST_ROWS if is_long else view.page_rows
     while position is not None and not 0 < limit <= emitted:
         wanted = min(step_rows, limit - emitted) if limit > 0 else step_rows
-        rows, position = view.page(position, hi, wanted, query.keys_only)
-        emitted += len(rows)
-        last = rows[-1] if rows else last
-        emit(rows)
-        if is_long and rows:
-            step_rows = 1 + STEP_BYTES * len(rows) // sum(map(len, rows))
+        if emit_kvs and (framed := view.maybe_frame_page(position, hi, wanted)):
+            pieces, found, last_found, position = framed
+            emit_kvs(pieces)
+        else:
+            pieces, position = view.page(position, hi, wanted, query.keys_only)
+            found = len(pieces)
+            last_found = decode_key(pieces[-1]) if pieces else b""
+            emit(pieces)
+        emitted += found
+        last_key = last_found or last_key
+        if is_long and found:
+            step_rows = 1 + STEP_BYTES * found // sum(map(len, pieces))
         # The count begins with the last page, before writes make its revision old.
         if position is not None and emitted != limit:
             yield
@@ -167,7 +178,7 @@ def read_plain(
             return Totals(counted > 0, emitted + counted)
         yield
         count = emitted + counted + (yield from _count(view, position, hi)).keys
-    view.note_page_end(decode_key(last), hi, count - emitted)
+    view.note_page_end(last_key, hi, count - emitted)
     return Totals(count > emitted, count)
 
 

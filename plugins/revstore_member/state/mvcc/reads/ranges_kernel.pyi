@@ -24,6 +24,15 @@ class Merge:
         data: memoryview,
         runs: list[bytes],
     ) -> _Merged | str: ...
+    def framed(
+        self,
+        seed: int,
+        starts: list[bytes],
+        hi: bytes | None,
+        limit: int,
+        data: memoryview,
+        runs: list[bytes],
+    ) -> tuple[bytes, int, bytes, bytes | None] | str: ...
     def scanned(
         self, chunks: Iterator[list[Pair]], hi: bytes | None
     ) -> _Merged | str: ...

@@ -24,6 +24,8 @@ from revstore_member.state.mvcc.rows.runs cimport (
 cdef enum:
     # A merge ends after this many keys without a live row.
     SKIPPED_MAX = 4096
+    FRAMED_ROWS_MAX = 512
+    RANGE_KVS = 0x12  # The tag of RangeResponse.kvs.
 
 cdef object UNCHANGED = object()
 
@@ -89,10 +91,12 @@ cdef class Merge:
     # A scan's chunks. The earlier one is kept because the last key may point into it.
     cdef list pairs, earlier_pairs
     cdef object revision, chunks
-    cdef size_t limit, bytes_max, size
+    cdef size_t limit, bytes_max, size, count
     cdef bint keys_only
     cdef bytes resume
     cdef Run run
+    cdef Span* unframed  # Set during ``framed``, which copies no row on its own.
+    cdef Span last_live_key
 
     def __cinit__(
         self, overlays, bytes lo, revision, size_t limit, size_t bytes_max, keys_only
@@ -107,19 +111,44 @@ cdef class Merge:
 
     def lent(self, uint32_t seed, list starts, bytes hi, size_t limit, data, list runs):
         """Verify and merge lent rows."""
-        cdef bytes lo = starts[0]
-        cdef bytes places = runs[0]
         cdef Py_buffer view
-        self.run.places = span_of(places)
-        self.run.hi = span_of(hi)
-        self.run.seed = seed
         self.run.data = borrow(data, &view)
         try:
-            if not begin(&self.run, span_of(lo), limit) or not self.fill():
+            if not self.fill_from_run(seed, starts[0], hi, limit, runs[0]):
                 return "damage"
         finally:
             PyBuffer_Release(&view)
         return self.rows, self.resume, self.size
+
+    def framed(
+        self, uint32_t seed, list starts, bytes hi, size_t limit, data, list runs
+    ):
+        """Like ``lent``, but encode the rows, with their values, as a response's kvs.
+
+        Returns those bytes, the number of rows, the last one's key and a resume key.
+        """
+        cdef Span[FRAMED_ROWS_MAX] unframed
+        cdef Py_buffer view
+        self.limit = min(self.limit, <size_t>FRAMED_ROWS_MAX)
+        self.run.data = borrow(data, &view)
+        self.unframed = unframed
+        try:
+            if not self.fill_from_run(seed, starts[0], hi, limit, runs[0]):
+                return "damage"
+            kvs = frame_spans(unframed, self.count)
+            last = bytes_of(self.last_live_key) if self.count else b""
+        finally:
+            self.unframed = NULL
+            PyBuffer_Release(&view)
+        return kvs, self.count, last, self.resume
+
+    cdef bint fill_from_run(
+        self, uint32_t seed, bytes lo, bytes hi, size_t limit, bytes places
+    ) except -1:
+        self.run.places = span_of(places)
+        self.run.hi = span_of(hi)
+        self.run.seed = seed
+        return begin(&self.run, span_of(lo), limit) and self.fill()
 
     def scanned(self, chunks, bytes hi):
         """Merge the verified chunks of a scan that has the same limit."""
@@ -175,7 +204,10 @@ cdef class Merge:
                     row = row if change is UNCHANGED else change
             if row is None or (row is UNCHANGED and not is_stored):
                 skipped += 1
-            elif not self.add(row):
+            elif self.add(row):
+                self.count += 1
+                self.last_live_key = key
+            else:
                 return False
             if is_stored and self.pairs is not None:
                 self.run.index += 1
@@ -191,15 +223,18 @@ cdef class Merge:
         return True
 
     cdef inline bint is_full(self, size_t skipped) noexcept:
-        cdef size_t count = len(self.rows)
-        return (
-            count >= self.limit or self.size >= self.bytes_max or skipped >= SKIPPED_MAX
-        )
+        if skipped >= SKIPPED_MAX:
+            return True
+        return self.count >= self.limit or self.size >= self.bytes_max
 
     cdef bint add(self, row) except -1:
         """Add an overlay's row, or the stored one for ``UNCHANGED``."""
         cdef Span source = self.run.row.value if row is UNCHANGED else span_of(row)
         self.size += source.size
+        if self.unframed != NULL:
+            # An overlay keeps its rows alive, and ``is_full`` bounds the count.
+            self.unframed[self.count] = source
+            return True
         if self.keys_only:
             row = without_value(source)
         elif row is UNCHANGED and self.pairs is None:
@@ -208,6 +243,19 @@ cdef class Merge:
             row = self.pairs[self.run.index][1]
         self.rows.append(row)
         return row is not None
+
+
+cdef bytes frame_spans(Span* rows, size_t count):
+    cdef size_t size = 0
+    cdef size_t index
+    cdef Writer writer
+    for index in range(count):
+        size += field_size(rows[index].size)
+    cdef bytes kvs = blank(size, &writer)
+    for index in range(count):
+        put_field(&writer, RANGE_KVS, rows[index])
+    finish(&writer)
+    return kvs
 
 
 def count_delta(list keys, dict changes, set fresh, revision):

@@ -9,7 +9,7 @@ from revstore import errors
 from revstore.types import Event
 from revstore_member.state.mvcc.history.skips import Skips
 from revstore_member.state.mvcc.rows.records import decode_key, strip_values
-from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, Layers, Page
+from revstore_member.state.mvcc.writes.layers import PAGE_ROWS, FramedPage, Layers, Page
 from revstore_member.state.mvcc.writes.pace import Pace
 
 
@@ -50,6 +50,13 @@ class View:
         ``Layers.page``. Raises: StorageError."""
         rows = min(limit, self.page_rows) if limit else self.page_rows
         return self._layers.page(lo, hi, self._at(), rows, keys_only, self._pace)
+
+    def maybe_frame_page(
+        self, lo: bytes, hi: bytes | None, limit: int
+    ) -> FramedPage | None:
+        """See ``Layers.maybe_frame_page``. Raises: StorageError."""
+        rows = min(limit, self.page_rows)
+        return self._layers.maybe_frame_page(lo, hi, self._at(), rows, self._pace)
 
     def count_some(self, lo: bytes, hi: bytes | None) -> tuple[int, bytes | None]:
         """See ``Layers.count_some``. Raises: StorageError."""
@@ -120,6 +127,9 @@ class MidTxnView(View):
         if 0 < limit < len(rows):
             rows, resume = rows[:limit], decode_key(rows[limit])
         return strip_values(rows) if keys_only else rows, resume
+
+    def maybe_frame_page(self, lo: bytes, hi: bytes | None, limit: int) -> None:
+        return None  # The layers would leave out the transaction's changes.
 
     def count_some(self, lo: bytes, hi: bytes | None) -> tuple[int, bytes | None]:
         rows, resume = self.page(lo, hi)

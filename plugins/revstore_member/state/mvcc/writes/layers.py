@@ -47,6 +47,9 @@ MISSING: bytes = bytes(bytearray(b"\x00missing\x00"))
 
 Page = tuple[list[bytes], bytes | None]
 """A list of rows and the key to resume from (None at the end of the range)."""
+FramedPage = tuple[list[bytes], int, bytes, bytes | None]
+"""Pieces of ``RangeResponse.kvs``, their number of rows, the last row's key, and the key
+to resume from."""
 _Merged = tuple[list[bytes], bytes | None, int]
 """A page, and the size of its rows with their values."""
 
@@ -55,6 +58,8 @@ PAGE_ROWS = 512
 COUNT_KEYS = 4096
 """Number of keys to count per step."""
 _CHUNK_GROWTH = 4
+FRAMED_ROWS_MIN = 32
+"""A shorter page gains little from framing, and passes deleted keys faster without."""
 
 
 class Layers:
@@ -208,6 +213,56 @@ class Layers:
             for tombstone in self._tombstones_over(lo, resume or hi, revision):
                 rows = list(filterfalse(tombstone.hides, rows))
         return rows, resume
+
+    def maybe_frame_page(
+        self,
+        lo: bytes,
+        hi: bytes | None,
+        revision: int | None,
+        limit: int,
+        pace: Pace | None = None,
+    ) -> FramedPage | None:
+        """Like ``page``, but without an object for each row; None means use ``page``.
+
+        Allocating and freeing the rows takes as long as verifying them. The bytes
+        equal those of ``page`` and ``messages_field``.
+        """
+        snapshot = self.snapshot
+        if RANGES.code is None or limit < FRAMED_ROWS_MIN:
+            return None
+        if self.tombstones or self.parked is not None:
+            return None
+        if not isinstance(snapshot, CheckedView) or not snapshot.may_lend:
+            return None
+        if revision is not None and revision < self.base:
+            return None
+        pace = pace or self.pace
+        pace.begin_step()
+        changes = [layer.for_merge(revision) for layer in self._overlays()]
+        pieces: list[bytes] = []
+        count = size = seen = 0
+        last = b""
+        position = lo
+        # Deleted keys leave a chunk short. ``seen`` bounds the work (invariant 5).
+        while count < limit and size < PAGE_BYTES and seen < PAGE_ROWS:
+            rows = min(limit - count, pace.rows)
+            setup = changes, position, revision, rows, PAGE_BYTES - size, False
+            read = RANGES.code.Merge(*setup).framed
+            chunk = snapshot.read_lent(CURRENT, [position], hi, rows + 1, read)
+            if chunk is None:
+                return None
+            kvs, found, last_found, resume = chunk
+            pieces.append(kvs)
+            count += found
+            size += len(kvs)
+            seen += max(rows, FRAMED_ROWS_MIN)
+            last = last_found or last
+            if resume is None:
+                return pieces, count, last, None
+            position = resume
+            if not pace.end_chunk(rows, len(kvs)):
+                break
+        return pieces, count, last, position
 
     def count_some(
         self,
