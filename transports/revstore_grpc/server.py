@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +26,7 @@ from revstore.interfaces.transport import (
     MethodKind,
     ServeOptions,
     ServiceTable,
+    ShortStreamFunction,
     Traffic,
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
@@ -45,6 +46,7 @@ from revstore_grpc.limits import (
 )
 from revstore_grpc.link import Link
 from revstore_grpc.plain_http import Http2Response, HttpContext
+from revstore_grpc.short_streams import HANDOVER_S, HandedOver, ShortStreams
 from revstore_http2.codes import DEFAULT_FRAME_BYTES, PREFACE
 from revstore_http2.events import (
     Cancelled,
@@ -106,6 +108,10 @@ class GrpcServer(LinkServer["ServerLink"]):
             error = unimplemented(self.services, path)
             route = Route(rejection=(error.code, error.message))
         return route
+
+    def open_answered_streams(self) -> None:
+        for link in tuple(self.links):
+            link.open_answered_streams()
 
     def schedule_replies(self, link: ServerLink) -> None:
         """Schedule a connection's flush, and send the previous one's responses now.
@@ -171,7 +177,8 @@ def connection_limits(options: ServeOptions) -> Limits:
 
 def _route(method: Method) -> Route:
     single = method.kind is not MethodKind.BIDI_STREAM
-    return Route(target=method, counts=method.counts, single=single)
+    may_be_short = isinstance(method.stream, ShortStreamFunction)
+    return Route(method, method.counts, single=single, may_be_short=may_be_short)
 
 
 def _fail_after_exception(method: Method, calls: list[UnaryCall]) -> None:
@@ -196,6 +203,8 @@ class ServerLink(Link):
         self.batches: dict[UnaryBatch, None] = {}
         """Unfinished batches. Their calls are not in ``calls``."""
         self.streams: dict[int, GrpcStream] = {}
+        self._short_streams = ShortStreams(self.connection)
+        self._handover_timer: asyncio.TimerHandle | None = None
         self.senders: list[GrpcStream] = []
         """The streams that have sent a message since the last flush."""
         self.responses: dict[int, Http2Response] = {}
@@ -264,9 +273,12 @@ class ServerLink(Link):
             self.dispatch(connection.shed_requests(allowed - allowed // 8))
         self.track_partial(connection.buffered_bytes)
 
-    def _on_events(self, events: list[Event], now: float) -> None:
+    def _on_events(
+        self, events: list[Event], now: float, *, may_be_short: bool = True
+    ) -> None:
         batch: list[Request] = []
-        for event in events:
+        unread = iter(events)
+        for event in unread:
             if batch and (
                 type(event) is not Request
                 or event.head is not batch[0].head
@@ -274,9 +286,15 @@ class ServerLink(Link):
             ):
                 self._serve(batch, now)
                 batch = []
-            # The last four occur once per short stream, and class patterns are slow.
+            # These occur once per call or stream, and class patterns are slow.
             if type(event) is Request:
                 batch.append(event)
+            elif may_be_short and (
+                self._short_streams.answered
+                or (type(event) is StreamStarted and event.head.route.may_be_short)
+            ):
+                others = self._serve_short_streams([event, *unread])
+                self._on_events(others, now, may_be_short=False)
             elif type(event) is MessageReceived:
                 if stream := self.streams.get(event.stream_id):
                     stream.on_message(event.message)
@@ -296,6 +314,40 @@ class ServerLink(Link):
                 self._on_rare_event(event)
         if batch:
             self._serve(batch, now)
+
+    def _serve_short_streams(self, events: list[Event]) -> list[Event]:
+        """Return the events that are left to handle."""
+        others = self._short_streams.serve(events, self._answer_short_streams)
+        if self.connection.queued_bytes:
+            self.on_backlog(self.connection.queued_bytes)
+        if self._short_streams.answered and self._handover_timer is None:
+            hand_over = self.open_answered_streams
+            self._handover_timer = self.loop.call_later(HANDOVER_S, hand_over)
+        return others
+
+    def _answer_short_streams(
+        self, head: RequestHead, messages: Sequence[bytes]
+    ) -> Sequence[bytes]:
+        if self.server.draining:
+            return ()
+        if "token" in head.metadata or "authorization" in head.metadata:
+            self.last_metadata = head.metadata
+        function: ShortStreamFunction = head.route.target.stream
+        try:
+            return function.answer(self.call_metadata(head), messages)
+        except Exception:
+            # Their handlers get the messages instead.
+            _log.exception("unhandled exception in a call", path=head.path)
+            return ()
+
+    def open_answered_streams(self) -> None:
+        """Give each short stream that is still open its handler."""
+        if self._handover_timer is not None:
+            self._handover_timer.cancel()
+            self._handover_timer = None
+        if not self.closing:
+            for event in self._short_streams.hand_over():
+                self._open_answered(event)
 
     def write_output(self) -> None:
         while self.senders:
@@ -405,6 +457,8 @@ class ServerLink(Link):
         super().on_disconnect(reason)
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
+        if self._handover_timer is not None:
+            self._handover_timer.cancel()
         if self._http1 is not None:
             self._http1.cancel()
             self._http1 = None  # Break the reference cycle.
@@ -428,6 +482,7 @@ class ServerLink(Link):
             self.connection.drain(self._time())
             self._schedule_tick()
             self.schedule_flush()
+        self.open_answered_streams()
         for stream in tuple(self.streams.values()):
             stream.cancel(STOPPED)
         return active
@@ -447,6 +502,8 @@ class ServerLink(Link):
                 for writers in (self.streams, self.responses):
                     if writer := writers.get(event.stream_id):
                         writer.on_writable()
+            case HandedOver():
+                self._open_answered(event)
             case PingReceived():
                 self.server.schedule_ping_ack(self)
             case HttpRequest():
@@ -492,17 +549,29 @@ class ServerLink(Link):
         head.route.counts.started += 1
         if "token" in head.metadata or "authorization" in head.metadata:
             self.last_metadata = head.metadata
+        stream = self._make_stream(stream_id, head, timeout_s)
+        if message is not None:
+            stream.on_message(message)
+
+    def _open_answered(self, event: HandedOver) -> None:
+        started = event.started
+        stream = self._make_stream(started.stream_id, started.head, started.timeout_s)
+        stream.notify("on_answered", event.message)
+
+    def _make_stream(
+        self, stream_id: int, head: RequestHead, timeout_s: float | None
+    ) -> GrpcStream:
+        """Return a stream with its handler, or one that has failed."""
         stream = GrpcStream(self, stream_id, head)
         if self.server.draining:
             stream.fail(STOPPED)
-            return
+            return stream
         self.streams[stream_id] = stream
         if timeout_s is not None:
             stream.expires = self._time() + deadlines.lifetime_s(timeout_s)
             self._expire_by(stream.expires)
         stream.open(head.route.target)
-        if message is not None:
-            stream.on_message(message)
+        return stream
 
     def _final_output(self) -> bytes:
         return b"" if self._preface_bytes_left > 0 else super()._final_output()

@@ -33,6 +33,8 @@ class Route(msgspec.Struct, frozen=True, eq=False):
     """True if the client sends exactly one message."""
     rejection: tuple[int, str] | None = None
     """If set, calls fail with this status and message and produce no events."""
+    may_be_short: bool = False
+    """For the shell: True if a stream's first message may need no handler."""
 
 
 class RequestHead(msgspec.Struct, frozen=True, eq=False):

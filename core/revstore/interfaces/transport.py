@@ -182,10 +182,35 @@ class StreamHandler:
     def on_writable(self) -> None:
         """Called when the stream becomes writable again."""
 
+    def on_answered(self, message: bytes) -> None:
+        """Called first, for a message that a ``ShortStreamFunction`` has answered."""
+
 
 UnaryFunction = Callable[[Call, bytes], None]
 BatchFunction = Callable[[CallBatch, Sequence[bytes]], bool]
 StreamFunction = Callable[[Stream], StreamHandler]
+AnswerFunction = Callable[[Mapping[str, str], Sequence[bytes]], Sequence[bytes]]
+
+
+class ShortStreamFunction(msgspec.Struct, frozen=True):
+    """A ``StreamFunction`` with a faster way to serve streams of a single request.
+
+    Transports may ignore that way. A wrapper that does not know of it hides it, and so
+    still sees every stream.
+    """
+
+    open: StreamFunction
+    answer: AnswerFunction
+    """Takes the metadata and the first messages of up to ``BATCH_CALLS_MAX`` streams.
+
+    Returns the responses for any number of the first streams, and has done nothing for
+    the others. An answered stream ends with OK when its client half-closes it. If it
+    goes on instead, the transport soon opens it, and calls ``on_answered``.
+    """
+
+    def __call__(self, stream: Stream) -> StreamHandler:
+        """Open a stream. Raises: as ``open``."""
+        return self.open(stream)
 
 
 class MethodKind(StrEnum):
@@ -465,6 +490,10 @@ class ClientServer(ABC):
     def client_connections(self) -> Sequence[ClientConnection]:
         """Return the open connections; by default, none are known. Raises: nothing."""
         return ()
+
+    def open_answered_streams(self) -> None:
+        """Open the streams that a ``ShortStreamFunction`` has answered. Raises: nothing."""
+        return
 
     @abstractmethod
     async def drain(self, grace_s: float) -> None:

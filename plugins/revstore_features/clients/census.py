@@ -114,6 +114,8 @@ class Census(Component):
         def start_counting(_: None) -> None:
             if len(self._counting) >= LISTINGS_MAX:
                 raise TOO_MANY_LISTINGS.fresh()
+            # Otherwise these streams would count as opened during the interval.
+            self._registry.open_answered_streams()
             self._counting.append(listing)
             replica.events.interceptors_changed.notify()
             replica.shell.schedule(stop_counting, request.interval_s)
@@ -180,7 +182,7 @@ class Census(Component):
     def _end_streams(self, address: str) -> bool:
         """End what can be ended without the transport; return False if that is nothing."""
         streams: list[OpenWatch | KeepAliveHandler] = [*self._registry.watches]
-        streams += self._registry.renewals
+        streams += self._registry.renewals()
         ending = [s for s in streams if not s.is_closed and s.stream.peer() == address]
         for stream in ending:
             stream.end(DISCONNECTED)

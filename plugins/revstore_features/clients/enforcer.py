@@ -19,11 +19,13 @@ from msgspec.structs import replace
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
+    AnswerFunction,
     BatchFunction,
     Call,
     CallBatch,
     Method,
     MethodKind,
+    ShortStreamFunction,
     Stream,
     StreamFunction,
     StreamHandler,
@@ -122,6 +124,9 @@ class Enforcer:
         )
         if stream and (method.kind is MethodKind.BIDI_STREAM or path == HEALTH_WATCH):
             stream = partial(self._open_endless, stream)
+            if isinstance(method.stream, ShortStreamFunction):
+                answer = partial(self._answer, method.stream.answer)
+                stream = ShortStreamFunction(stream, answer)
         # Refusing a Watch stream would end all watchers that its client is resuming.
         # Its requests count instead.
         if path.startswith(UNLIMITED) or path == WATCH:
@@ -154,6 +159,15 @@ class Enforcer:
     ) -> bool:
         # A limited client's calls come back one by one.
         return not self._find_accounts(calls.metadata()) and serve(calls, messages)
+
+    def _answer(
+        self,
+        answer: AnswerFunction,
+        metadata: Mapping[str, str],
+        messages: Sequence[bytes],
+    ) -> Sequence[bytes]:
+        # A limited client's streams are opened, so that they count at once.
+        return () if self._find_accounts(metadata) else answer(metadata, messages)
 
     def _open_stream(
         self, path: str, open_stream: StreamFunction, stream: Stream

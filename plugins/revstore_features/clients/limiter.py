@@ -70,7 +70,7 @@ class Limiter(Component):
         if has_new_name or (limits and is_toggled):
             for watch in list(self._registry.watches):
                 self._enforcer.enroll(watch, watch.stream)
-            for renewals in list(self._registry.renewals):
+            for renewals in self._registry.renewals():
                 self._enforcer.enroll(renewals, renewals.stream)
 
     @cached_property

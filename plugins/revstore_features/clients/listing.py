@@ -64,7 +64,7 @@ class Listing:
             self._marks[stream] = stream.requests
 
         yield from _visit(self._registry.watches, mark)
-        yield from _visit(self._registry.renewals, mark)
+        yield from _visit(self._registry.renewals(), mark)
 
     def count(self, addresses: list[str], metadata: Mapping[str, str]) -> None:
         for address in addresses:
@@ -76,7 +76,7 @@ class Listing:
         yield from _visit(registry.connections(), self._add_connection)
         yield from _visit(self._calls, self._add_calls)
         yield from _visit(registry.watches, self._add_watch)
-        yield from _visit(registry.renewals, self._add_renewals)
+        yield from _visit(registry.renewals(), self._add_renewals)
         members = [
             ListedMember(f"{m.ID:x}", show_name(m.name), tuple(m.clientURLs))
             for m in replica.members()

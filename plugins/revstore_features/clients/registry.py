@@ -13,6 +13,7 @@ from revstore.interfaces.transport import (
     ClientConnection,
     ClientServer,
     Method,
+    ShortStreamFunction,
     Stream,
     StreamFunction,
     StreamHandler,
@@ -78,32 +79,44 @@ class ClientRegistry(Component):
         self._servers: list[ClientServer] = []
         # A service can end its stream without a callback, but then drops its handler.
         self.watches = WeakSet[OpenWatch]()
-        self.renewals = WeakSet[KeepAliveHandler]()
+        self._renewals = WeakSet[KeepAliveHandler]()
 
     def on_listening(self, server: ClientServer) -> None:
-        self._servers.append(server)
+        # A plugin's listener need not inherit from ``ClientServer``.
+        if isinstance(server, ClientServer):
+            self._servers.append(server)
 
     def intercept(self, method: Method) -> Method:
         if method.stream is None:
             return method
         if method.path == WATCH:
             return replace(method, stream=partial(self._open_watch, method.stream))
-        if method.path == KEEP_ALIVE:
-            return replace(method, stream=partial(self._open_renewals, method.stream))
-        return method
+        if method.path != KEEP_ALIVE:
+            return method
+        stream: StreamFunction = partial(self._open_renewals, method.stream)
+        if isinstance(method.stream, ShortStreamFunction):
+            stream = replace(method.stream, open=stream)  # See ``renewals``.
+        return replace(method, stream=stream)
+
+    def renewals(self) -> list[KeepAliveHandler]:
+        """Return the streams that renew leases, including those that have just begun."""
+        self.open_answered_streams()
+        return list(self._renewals)
+
+    def open_answered_streams(self) -> None:
+        for server in self._servers:
+            server.open_answered_streams()
 
     def connections(self) -> Iterator[ClientConnection]:
         for server in self._servers:
-            # A plugin's listener need not inherit from ``ClientServer``.
-            if isinstance(server, ClientServer):
-                yield from server.client_connections()
+            yield from server.client_connections()
 
     def find(self, address: str) -> list[ClientConnection]:
         return [each for each in self.connections() if each.peer() == address]
 
     def is_renewing(self, address: str) -> bool:
         """Return whether a connection has a stream open to renew leases."""
-        streams = (each.stream for each in self.renewals if not each.is_closed)
+        streams = (each.stream for each in self.renewals() if not each.is_closed)
         return any(stream.peer() == address for stream in streams)
 
     def user_of(self, watch: OpenWatch) -> str:
@@ -123,5 +136,5 @@ class ClientRegistry(Component):
     ) -> StreamHandler:
         handler = open_stream(stream)
         assert isinstance(handler, KeepAliveHandler)
-        self.renewals.add(handler)
+        self._renewals.add(handler)
         return handler

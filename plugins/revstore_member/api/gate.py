@@ -17,11 +17,13 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
+    AnswerFunction,
     BatchFunction,
     Call,
     CallBatch,
     Method,
     OnRoom,
+    ShortStreamFunction,
     Stream,
     StreamFunction,
     StreamHandler,
@@ -223,6 +225,8 @@ def guard(
         unary = _guard_unary(path, target, replica, wait, serves_learners)
     if method.stream is not None:
         stream = _guard_stream(path, target, replica, registry, wait, serves_learners)
+        if isinstance(method.stream, ShortStreamFunction):
+            stream = ShortStreamFunction(stream, _guard_answers(target, replica))
     if method.batch is not None:
         batch = _guard_batch(target, replica)
     return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
@@ -255,6 +259,22 @@ def _guard_batch(target: Target, replica: Replica) -> BatchFunction:
 
     def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
         return is_routine(calls.metadata()) and target.batch(calls, messages)
+
+    return guarded
+
+
+def _guard_answers(target: Target, replica: Replica) -> AnswerFunction:
+    is_routine = _make_routine_check(replica)
+
+    def guarded(
+        metadata: Mapping[str, str], messages: Sequence[bytes]
+    ) -> Sequence[bytes]:
+        served = target.stream
+        if not isinstance(served, ShortStreamFunction):
+            return ()  # An interceptor needs to see each stream.
+        if "hasleader" in metadata or not is_routine(metadata):
+            return ()
+        return served.answer(metadata, messages)
 
     return guarded
 

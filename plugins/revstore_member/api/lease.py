@@ -7,7 +7,7 @@ Grants and revocations go through the log. Only the leader tracks expiry times
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -15,7 +15,7 @@ from typing import Any
 from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Method, Stream, StreamHandler
+from revstore.interfaces.transport import Method, MethodKind, ShortStreamFunction, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.api.gate import mismatch_error
@@ -25,7 +25,6 @@ from revstore_member.api.messages import (
     on_success,
     reply_callback,
     reply_parts,
-    stream_method,
     unary_methods,
 )
 from revstore_member.api.writes import Writes
@@ -34,7 +33,8 @@ from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.leases import DEPOSED
 from revstore_member.state.apply import wire
 from revstore_member.state.auth.info import AuthInfo
-from revstore_member.state.requests import OnResponse, Tag, parse
+from revstore_member.state.lease import renewals
+from revstore_member.state.requests import OnResponse, Tag
 
 SERVICE = "etcdserverpb.Lease"
 KEEP_ALIVE = f"/{SERVICE}/LeaseKeepAlive"
@@ -53,7 +53,10 @@ _parse_grant = wire.client_parser(rpc_pb2.LeaseGrantRequest)
 
 
 def methods(replica: Replica) -> list[Method]:
-    keep_alive = stream_method(KEEP_ALIVE, KeepAliveHandler, replica)
+    renew = ShortStreamFunction(
+        partial(KeepAliveHandler, replica), partial(_renew_once, replica)
+    )
+    keep_alive = Method(KEEP_ALIVE, MethodKind.BIDI_STREAM, stream=renew)
     unary = unary_methods(
         replica,
         SERVICE,
@@ -169,6 +172,31 @@ def _list_leases(replica: Replica, info: AuthInfo | None) -> Steps[list[bytes]]:
     return parts
 
 
+def _renew_once(
+    replica: Replica, metadata: Mapping[str, str], messages: Sequence[bytes]
+) -> list[bytes]:
+    """Respond to the first renewals of new streams, until one must wait or fails."""
+    if not replica.is_leader:
+        return []
+    try:
+        lease_ids = renewals.read_requests(messages)
+        if replica.auth.enabled:
+            _check_renewals(replica, metadata, lease_ids)
+    except ApiError:
+        return []  # The stream's handler reports it.
+    ttls = replica.leases.renew_now(lease_ids)
+    return renewals.write_responses(replica.header(), lease_ids, ttls)
+
+
+def _check_renewals(
+    replica: Replica, metadata: Mapping[str, str], lease_ids: Sequence[int]
+) -> None:
+    """Raises: ApiError unless the client may renew all these leases."""
+    info = replica.authenticate(metadata)
+    for lease_id in lease_ids:
+        replica.auth.check_lease_revoke(info, lease_id)
+
+
 class KeepAliveHandler(StreamHandler):
     """A keep-alive stream. Responses are sent in request order.
 
@@ -204,10 +232,9 @@ class KeepAliveHandler(StreamHandler):
         try:
             if replica.data_mismatch:
                 raise mismatch_error(replica)
-            request = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
+            lease_ids = renewals.read_requests((message,))
             if replica.auth.enabled:
-                info = replica.authenticate(self.stream.metadata())
-                replica.auth.check_lease_revoke(info, request.ID)
+                _check_renewals(replica, self.stream.metadata(), lease_ids)
         except ApiError as exc:
             replica.events.call_failed.notify(KEEP_ALIVE, self.stream, exc)
             self.end(exc)
@@ -218,14 +245,20 @@ class KeepAliveHandler(StreamHandler):
             self.end(errors.TOO_MANY_REQUESTS)
             return
         self.requests += 1
-        if request.ID not in self._renewed:
-            self._remember(request.ID)
+        lease_id = lease_ids[0]
+        if lease_id not in self._renewed:
+            self._remember(lease_id)
         if replica.is_leader and not self._waiting:
-            renewed = replica.leases.renew_now(request.ID)
-            if renewed is not None:
-                self.stream.send(replica.header() + renewed)
+            ttls = replica.leases.renew_now(lease_ids)
+            if ttls:
+                [response] = renewals.write_responses(replica.header(), lease_ids, ttls)
+                self.stream.send(response)
                 return
-        self._renew_later(request.ID, message)
+        self._renew_later(lease_id, message)
+
+    def on_answered(self, message: bytes) -> None:
+        self.requests += 1
+        self._remember(*renewals.read_requests((message,)))
 
     def _remember(self, lease_id: int) -> None:
         if len(self._renewed) >= self._renewed_max:

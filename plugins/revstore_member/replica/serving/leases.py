@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from revstore import errors
@@ -30,6 +30,7 @@ from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.serving.reads import Reads
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
+from revstore_member.state.lease import renewals
 from revstore_member.state.lease.lessor import Lessor
 from revstore_member.state.mvcc.rows.records import messages_field
 from revstore_member.state.mvcc.store import Store
@@ -89,8 +90,6 @@ class Leases:
         """Callbacks that wait for a confirmation."""
         self._late_renewals: dict[int, list[OnResponse]] = {}
         """Renewals that wait for the revocation of their lease, by its ID."""
-        self._response = rpc_pb2.LeaseKeepAliveResponse()
-        """Reused, because creating a message takes longer than the renewal."""
 
     def tick(self) -> None:
         """Confirm leadership, then revoke expired leases (invariants 1 and 4)."""
@@ -154,7 +153,7 @@ class Leases:
             LOG.warn("lease revoke failed", lease=lease, error=result.message)
             self._answer_late_renewals(lease, result)
         else:
-            self._answer_late_renewals(lease, self._encode_renewal(lease, 0))
+            self._answer_late_renewals(lease, _encode_renewal(lease, 0))
             self._shell.schedule(self._revoke_next)
 
     def _answer_late_renewals(self, lease_id: int, answer: bytes | ApiError) -> None:
@@ -199,31 +198,19 @@ class Leases:
         lessor = self._lessor
         ttl = lessor.renew(lease_id)
         if ttl or lease_id not in lessor:
-            respond(self._encode_renewal(lease_id, ttl))
+            respond(_encode_renewal(lease_id, ttl))
             return
         self._late_renewals.setdefault(lease_id, []).append(respond)
         # Other renewals on its stream wait too, so it does not queue for its turn.
         if lessor.maybe_begin_revoking(lease_id):
             self._revoke(lease_id)
 
-    def renew_now(self, lease_id: int) -> bytes | None:
-        """Renew a lease inline, or return None if a Raft round trip is needed."""
+    def renew_now(self, lease_ids: Sequence[int]) -> list[int]:
+        """Renew leases inline until one needs a Raft round trip; return their TTLs."""
         lessor = self._lessor
-        if (
-            lessor.is_primary
-            and self._reads.can_serve_now()
-            and not lessor.must_checkpoint(lease_id)
-        ):
-            ttl = lessor.renew(lease_id, lessor.clock.confirm())
-            if ttl or lease_id not in lessor:
-                return self._encode_renewal(lease_id, ttl)
-        return None
-
-    def _encode_renewal(self, lease_id: int, ttl: int) -> bytes:
-        response = self._response
-        response.ID = lease_id
-        response.TTL = ttl
-        return response.SerializeToString()
+        if not lessor.is_primary or not self._reads.can_serve_now():
+            return []
+        return lessor.renew_all(lease_ids, lessor.clock.confirm())
 
     def time_to_live(
         self, request: rpc_pb2.LeaseTimeToLiveRequest, respond: OnResponse
@@ -260,8 +247,8 @@ class Leases:
             if not self._view.is_leader or self._data_mismatch():
                 raise errors.LEADER_CHANGED.fresh()
             if name == "LeaseKeepAlive":
-                renewal = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
-                self.renew(renewal.ID, respond)
+                [lease_id] = renewals.read_requests((message,))
+                self.renew(lease_id, respond)
             elif name == "LeaseTimeToLive":
                 query = parse(rpc_pb2.LeaseTimeToLiveRequest.FromString, message)
                 self.time_to_live(query, respond)
@@ -269,3 +256,8 @@ class Leases:
                 raise errors.bad_request(f"{name} cannot be forwarded")
         except ApiError as exc:
             respond(exc)
+
+
+def _encode_renewal(lease_id: int, ttl: int) -> bytes:
+    """Return a renewal's response without its header."""
+    return renewals.write_responses(b"", (lease_id,), (ttl,))[0]

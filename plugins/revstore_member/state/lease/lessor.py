@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
 from operator import attrgetter
 from random import Random
@@ -263,6 +263,21 @@ class Lessor:
         if ttl := self.extend(lease_id, now):
             self.counts.renewed += 1
         return ttl
+
+    def renew_all(self, lease_ids: Sequence[int], now: float) -> list[int]:
+        """Like ``renew``, up to the first lease that needs a checkpoint or has expired.
+
+        Only the primary may call it. Returns the TTLs, with 0 for an unknown lease.
+        """
+        ttls = []
+        for lease_id in lease_ids:
+            if self.must_checkpoint(lease_id):
+                break
+            ttl = self.renew(lease_id, now)
+            if not ttl and lease_id in self._leases:
+                break
+            ttls.append(ttl)
+        return ttls
 
     def extend(self, lease_id: int, now: float | None = None) -> int:
         """Like ``renew``, without counting it as a client's renewal."""
