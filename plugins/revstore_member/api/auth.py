@@ -39,7 +39,7 @@ from revstore_member.replica.replica import Replica
 from revstore_member.state.apply import wire
 from revstore_member.state.auth import passwords
 from revstore_member.state.auth.checks import AUTH_STATUS
-from revstore_member.state.auth.hash_queue import HashJob, HashQueue, RunHash, Source
+from revstore_member.state.auth.hash_queue import HashJob, HashQueue, Source
 from revstore_member.state.auth.info import AuthInfo
 from revstore_member.state.auth.store import AUTH_APPLY, PasswordCheck
 from revstore_member.state.auth.tokens import get_token, looks_simple
@@ -69,10 +69,10 @@ LogInOutside = Callable[[RequestContext, Source, str, str], None]
 
 def methods(
     replica: Replica,
-    run_hash: RunHash | None = None,
+    hashes: HashQueue | None = None,
     log_in_outside: LogInOutside | None = None,
 ) -> list[Method]:
-    hashes = HashQueue(run_hash or replica.run_in_thread)
+    hashes = hashes or HashQueue(replica.run_in_thread)
     return unary_methods(
         replica,
         SERVICE.strip("/"),

@@ -23,7 +23,7 @@ from revstore_member.api.gate import LeaderStream, guard
 from revstore_member.api.interception import Target
 from revstore_member.api.leader_wait import LeaderWait
 from revstore_member.replica.replica import Replica
-from revstore_member.state.auth.hash_queue import RunHash
+from revstore_member.state.auth.hash_queue import HashQueue
 
 SERVICES = (lease, cluster, maintenance, grpc_health)
 QUOTAS_PATH = "/revstore.Quotas/Report"
@@ -80,12 +80,12 @@ def build_table(
     extra: Iterable[Method] = (),
     *,
     reflect: bool = False,
-    run_hash: RunHash | None = None,
+    hashes: HashQueue | None = None,
     log_in_outside: auth.LogInOutside | None = None,
 ) -> Services:
     """Build a member's service table, optionally with gRPC server reflection.
 
-    ``run_hash`` runs password hashing; the default is the replica's worker thread.
+    ``hashes`` runs password hashing; the default uses the replica's worker thread.
     ``log_in_outside`` gets the logins of names that have no password here.
 
     Raises:
@@ -96,7 +96,7 @@ def build_table(
     methods = kv.methods(replica, table.range_durations)
     methods += [method for service in SERVICES for method in service.methods(replica)]
     methods += watch.methods(replica)
-    methods += auth.methods(replica, run_hash, log_in_outside)
+    methods += auth.methods(replica, hashes, log_in_outside)
     table.add(methods)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     on_failure = replica.events.call_failed.notify

@@ -10,7 +10,7 @@ from revstore_member.api.outside_login import OutsideLogins
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.settings import PluginChoice
 from revstore_member.server.config.flags import ServerConfig
-from revstore_member.server.hash_thread import run_hash
+from revstore_member.server.hash_threads import run_on_thread
 
 
 def prepare_authenticator(
@@ -25,7 +25,7 @@ def prepare_authenticator(
         OutsideLogins(
             replica,
             authenticator,
-            run_hash,
+            run_on_thread,
             timeout_s=config.authenticator_timeout,
             allows_root=config.authenticator_allow_root,
         ).log_in

@@ -1,7 +1,6 @@
-"""A bounded, fair queue that feeds hashing jobs to a thread one at a time.
+"""A bounded, fair queue that feeds hashing jobs to a limited number of threads.
 
-Hashing thus takes at most one core, no matter how many clients are logging in. An
-authenticator's checks have a queue of their own, which runs several at once.
+An authenticator's checks have a queue of their own.
 
 Invariants:
 
@@ -100,19 +99,22 @@ class _Turns:
 class HashQueue:
     """Runs hashing jobs; see the invariants above."""
 
-    def __init__(self, run_in_thread: RunHash, slots: int = 1) -> None:
+    def __init__(
+        self, run_in_thread: RunHash, slots: Callable[[], int] = lambda: 1
+    ) -> None:
+        """``slots`` returns the number of jobs that may run at once, at least one."""
         self._run_in_thread = run_in_thread
+        self._slots = slots
         self._trees = (_Turns(), _Turns())
         """The waiting jobs by user and by host; see ``HashJob.paths``."""
         self._turns = 0
-        self._free_slots = slots
+        self._running = 0
 
     def submit(self, job: HashJob) -> None:
         """Queue a job. If it is cancelled while it waits, it is skipped."""
         for tree, path in zip(self._trees, job.paths(), strict=True):
             tree.add(path, job.size)
-        if self._free_slots:
-            self._run_next()
+        self._fill_slots()
         while self._trees[0].size > WAITING_BYTES_MAX:
             candidates = [tree.most_crowded_job() for tree in self._trees]
             rejected = max(candidates, key=self._crowd_size)
@@ -128,6 +130,10 @@ class HashQueue:
         for tree, path in zip(self._trees, job.paths(), strict=True):
             tree.remove(path, job.size)
 
+    def _fill_slots(self) -> None:
+        while self._trees[0].size and self._running < self._slots():
+            self._run_next()
+
     def _run_next(self) -> None:
         self._turns += 1
         tree = self._trees[self._turns % len(self._trees)]
@@ -135,7 +141,7 @@ class HashQueue:
             job = tree.take_turn()
             self._remove(job)
             if not job.is_cancelled():
-                self._free_slots -= 1
+                self._running += 1
                 self._run_in_thread(job.work, partial(self._on_result, job))
                 return
 
@@ -143,8 +149,8 @@ class HashQueue:
         try:
             job.done(_without_secrets(result))
         finally:
-            self._free_slots += 1
-            self._run_next()
+            self._running -= 1
+            self._fill_slots()
 
 
 def _without_secrets(result: object) -> object:
