@@ -15,7 +15,13 @@ from typing import Any
 from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Method, MethodKind, ShortStreamFunction, Stream, StreamHandler
+from revstore.interfaces.transport import (
+    Method,
+    MethodKind,
+    ShortStreamFunction,
+    Stream,
+    StreamHandler,
+)
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
 from revstore_member.api.gate import mismatch_error

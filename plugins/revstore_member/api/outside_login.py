@@ -82,7 +82,9 @@ class OutsideLogins:
         self._allows_root = allows_root
         self._threads = 0
         # A job's work only names its login, because ``_check`` decides how to run it.
-        self._queue = HashQueue(lambda work, done: self._check(work(), done), lambda: SLOTS)
+        self._queue = HashQueue(
+            lambda work, done: self._check(work(), done), lambda: SLOTS
+        )
 
     def log_in(
         self, context: RequestContext, source: Source, name: str, password: str

@@ -34,7 +34,6 @@ from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.builder import DEFAULT_ORIGIN
 from revstore_member.server.config.flags import ServerConfig
 from revstore_member.server.config.load import LoadedConfig
-from revstore_member.state.auth.hash_queue import HashQueue
 from revstore_member.server.hash_threads import HashThreads
 from revstore_member.server.hookspecs import Serving, Setup
 from revstore_member.server.member_settings import member_settings
@@ -43,6 +42,7 @@ from revstore_member.server.security_warnings import security_warnings
 from revstore_member.server.signals import handle_signals
 from revstore_member.server.supervisor import feed_watchdog, notify_ready
 from revstore_member.server.tls_settings import peer_tls
+from revstore_member.state.auth.hash_queue import HashQueue
 
 if TYPE_CHECKING:
     from revstore_member.server.initial_restore import Restore
