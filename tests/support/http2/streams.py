@@ -1,5 +1,6 @@
 """A scripted client for the streams of a ``GrpcServer``, without a socket."""
 
+import asyncio
 from collections import defaultdict
 
 from revstore.interfaces.transport import ServeOptions
@@ -15,11 +16,28 @@ from tests.support.http2.wire import (
     parse_frames,
     settings,
 )
-from tests.transports.virtual import ReadPipe
 
 
 def make_server(table, **options):
     return GrpcServer(table, connection_limits(ServeOptions(urls=(), **options)))
+
+
+class Socket(asyncio.Transport):
+    """A connection whose client reads everything at once."""
+
+    def __init__(self, link):
+        super().__init__()
+        self._link = link
+        self.writes = []
+
+    def set_write_buffer_limits(self, high=None, low=None):
+        pass
+
+    def write(self, data):
+        self.writes.append(data)
+
+    def abort(self):
+        self._link.connection_lost(None)
 
 
 class StreamClient(Wire):
@@ -29,9 +47,9 @@ class StreamClient(Wire):
         self.link = server.make_link()
         super().__init__(self.link.connection)
         self._path = path
-        self._pipe = ReadPipe(self.link)
+        self._socket = Socket(self.link)
         self._received = defaultdict(list)
-        self.link.connection_made(self._pipe)
+        self.link.connection_made(self._socket)
         self.link.peer_name = "client:1"
         self.send(PREFACE, settings(*values), frame(FrameType.SETTINGS, ACK, 0))
 
@@ -46,8 +64,8 @@ class StreamClient(Wire):
     def received(self):
         """Return each stream's data and headers so far, and its reset's code."""
         self.link.flush()
-        output = b"".join(written for _, written in self._pipe.writes)
-        self._pipe.writes.clear()
+        output = b"".join(self._socket.writes)
+        self._socket.writes.clear()
         for each in parse_frames(output):
             parts = self._received[each.stream_id]
             if each.kind == FrameType.HEADERS:

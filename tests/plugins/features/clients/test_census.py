@@ -1,29 +1,16 @@
 """The list of connections, for a transport that reports none, on a virtual clock."""
 
-import msgspec
 import pytest
-from google.protobuf.wrappers_pb2 import BytesValue
 
 from revstore import errors
-from revstore.activity.reports import DISCONNECT_PATH, LIST_PATH, MemberConnections
+from revstore.activity.reports import DISCONNECT_PATH, LIST_PATH
 from revstore.errors import Code
 from revstore.proto import rpc_pb2
 from revstore_member.state.auth.tokens import TOKEN_TTL_S
+from tests.plugins.features.clients.listings import body, rows
 
 CREATE = rpc_pb2.WatchRequest(create_request={"key": b"k"})
 PUT = rpc_pb2.PutRequest(key=b"k")
-
-
-def body(**fields):
-    return BytesValue(value=msgspec.json.encode(fields))
-
-
-def rows(response):
-    data = BytesValue.FromString(response).value
-    report = msgspec.json.decode(data, type=MemberConnections)
-    return [
-        (r.address, r.user, r.watchers, r.leases, r.rate) for r in report.connections
-    ]
 
 
 def test_watchers_leases_and_rates(member):

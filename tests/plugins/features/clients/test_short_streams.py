@@ -12,7 +12,7 @@ from revstore_features.clients import idle_streams
 from revstore_features.clients.plugin import attach_member
 from revstore_features.clients.registry import KEEP_ALIVE, ClientRegistry
 from tests.plugins.features.clients.limits import limit
-from tests.plugins.features.clients.test_census import body, rows
+from tests.plugins.features.clients.listings import body, rows
 from tests.support.http2.streams import StreamClient, make_server
 from tests.support.http2.wire import END, data, message, rst
 from tests.support.members.featured import FeaturedMember
