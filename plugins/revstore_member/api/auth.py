@@ -17,7 +17,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from google.protobuf.message import Message
@@ -63,16 +63,17 @@ PASSWORD_EMPTY = ApiError(
 )
 
 PasswordRequest = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
+Hashes = Callable[[], HashQueue]
 LogInOutside = Callable[[RequestContext, Source, str, str], None]
 """Serves a login, given its name and password, through an authenticator."""
 
 
 def methods(
     replica: Replica,
-    hashes: HashQueue | None = None,
+    make_hashes: Hashes | None = None,
     log_in_outside: LogInOutside | None = None,
 ) -> list[Method]:
-    hashes = hashes or HashQueue(replica.run_in_thread)
+    hashes = cache(make_hashes or partial(HashQueue, replica.run_in_thread))
     return unary_methods(
         replica,
         SERVICE.strip("/"),
@@ -166,7 +167,7 @@ def _grant_permission(
 
 
 def _set_password(
-    hashes: HashQueue, tag: int, context: RequestContext, request: PasswordRequest
+    hashes: Hashes, tag: int, context: RequestContext, request: PasswordRequest
 ) -> None:
     """Replace the password with its hash, unless the client sent a hash instead."""
     password = request.password
@@ -212,7 +213,7 @@ def _set_password(
 
 
 def _authenticate(
-    hashes: HashQueue,
+    hashes: Hashes,
     log_in_outside: LogInOutside | None,
     context: RequestContext,
     request: rpc_pb2.AuthenticateRequest,
@@ -277,7 +278,7 @@ def _host(call: Call) -> str:
 
 
 def _hash(
-    hashes: HashQueue,
+    hashes: Hashes,
     context: RequestContext,
     source: Source,
     work: Callable[[], Any],
@@ -289,4 +290,4 @@ def _hash(
         if not call.cancelled():
             on_success(call, step)(result)
 
-    hashes.submit(HashJob(source, len(context.payload), work, done, call.cancelled))
+    hashes().submit(HashJob(source, len(context.payload), work, done, call.cancelled))

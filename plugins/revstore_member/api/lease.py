@@ -36,10 +36,13 @@ from revstore_member.api.messages import (
 from revstore_member.api.writes import Writes
 from revstore_member.replica.components import Revocation
 from revstore_member.replica.replica import Replica
-from revstore_member.replica.serving.leases import DEPOSED
+from revstore_member.replica.serving.leases import (
+    DEPOSED,
+    encode_renewals,
+    read_renewals,
+)
 from revstore_member.state.apply import wire
 from revstore_member.state.auth.info import AuthInfo
-from revstore_member.state.lease import renewals
 from revstore_member.state.requests import OnResponse, Tag
 
 SERVICE = "etcdserverpb.Lease"
@@ -185,13 +188,13 @@ def _renew_once(
     if not replica.is_leader:
         return []
     try:
-        lease_ids = renewals.read_requests(messages)
+        lease_ids = read_renewals(messages)
         if replica.auth.enabled:
             _check_renewals(replica, metadata, lease_ids)
     except ApiError:
         return []  # The stream's handler reports it.
     ttls = replica.leases.renew_now(lease_ids)
-    return renewals.write_responses(replica.header(), lease_ids, ttls)
+    return encode_renewals(replica.header(), lease_ids, ttls)
 
 
 def _check_renewals(
@@ -238,7 +241,7 @@ class KeepAliveHandler(StreamHandler):
         try:
             if replica.data_mismatch:
                 raise mismatch_error(replica)
-            lease_ids = renewals.read_requests((message,))
+            lease_ids = read_renewals((message,))
             if replica.auth.enabled:
                 _check_renewals(replica, self.stream.metadata(), lease_ids)
         except ApiError as exc:
@@ -257,14 +260,14 @@ class KeepAliveHandler(StreamHandler):
         if replica.is_leader and not self._waiting:
             ttls = replica.leases.renew_now(lease_ids)
             if ttls:
-                [response] = renewals.write_responses(replica.header(), lease_ids, ttls)
+                [response] = encode_renewals(replica.header(), lease_ids, ttls)
                 self.stream.send(response)
                 return
         self._renew_later(lease_id, message)
 
     def on_answered(self, message: bytes) -> None:
         self.requests += 1
-        self._remember(*renewals.read_requests((message,)))
+        self._remember(*read_renewals((message,)))
 
     def _remember(self, lease_id: int) -> None:
         if len(self._renewed) >= self._renewed_max:

@@ -23,7 +23,6 @@ from revstore_member.api.gate import LeaderStream, guard
 from revstore_member.api.interception import Target
 from revstore_member.api.leader_wait import LeaderWait
 from revstore_member.replica.replica import Replica
-from revstore_member.state.auth.hash_queue import HashQueue
 
 SERVICES = (lease, cluster, maintenance, grpc_health)
 QUOTAS_PATH = "/revstore.Quotas/Report"
@@ -80,12 +79,13 @@ def build_table(
     extra: Iterable[Method] = (),
     *,
     reflect: bool = False,
-    hashes: HashQueue | None = None,
+    make_hashes: auth.Hashes | None = None,
     log_in_outside: auth.LogInOutside | None = None,
 ) -> Services:
     """Build a member's service table, optionally with gRPC server reflection.
 
-    ``hashes`` runs password hashing; the default uses the replica's worker thread.
+    ``make_hashes`` is called for the first password; by default, hashes run on the
+    replica's worker thread.
     ``log_in_outside`` gets the logins of names that have no password here.
 
     Raises:
@@ -96,7 +96,7 @@ def build_table(
     methods = kv.methods(replica, table.range_durations)
     methods += [method for service in SERVICES for method in service.methods(replica)]
     methods += watch.methods(replica)
-    methods += auth.methods(replica, hashes, log_in_outside)
+    methods += auth.methods(replica, make_hashes, log_in_outside)
     table.add(methods)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     on_failure = replica.events.call_failed.notify

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from functools import cached_property
 from math import inf
 from typing import Any
 
 from revstore.common.detached import run_detached
+from revstore_member.server import cpu_limits
 from revstore_member.state.auth.hash_queue import OnResult, Work
 
 THREADS_MAX = 16
@@ -44,6 +44,7 @@ class HashThreads:
         self._thread_time = thread_time
         self._running = 0
         self._slots = 1
+        self._slots_max = _count_threads_max()
         self._backoff_until = -inf
 
     def slots(self) -> int:
@@ -79,11 +80,9 @@ class HashThreads:
         elif self._now() >= self._backoff_until:
             self._slots = min(self._running + 1, self._slots_max)
 
-    @cached_property
-    def _slots_max(self) -> int:
-        from revstore_member.server import cpu_limits  # Not needed at startup.
 
-        # A container that uses up its quota is paused as a whole, so one core's worth
-        # is always left to the loop and the flushes.
-        cores = min(cpu_limits.count_cores(), cpu_limits.read_quota() - 1, THREADS_MAX)
-        return max(int(cores), 1)
+def _count_threads_max() -> int:
+    # A container that uses up its quota is paused as a whole, so one core's worth is
+    # always left to the loop and the flushes.
+    cores = min(cpu_limits.count_cores(), cpu_limits.read_quota() - 1, THREADS_MAX)
+    return max(int(cores), 1)

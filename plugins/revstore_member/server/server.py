@@ -34,7 +34,6 @@ from revstore_member.server.config.all_flags import all_settings
 from revstore_member.server.config.builder import DEFAULT_ORIGIN
 from revstore_member.server.config.flags import ServerConfig
 from revstore_member.server.config.load import LoadedConfig
-from revstore_member.server.hash_threads import HashThreads
 from revstore_member.server.hookspecs import Serving, Setup
 from revstore_member.server.member_settings import member_settings
 from revstore_member.server.repair import Repairs
@@ -152,7 +151,6 @@ async def _serve_until(
         outside_logins = prepare_authenticator(settings.authenticator, config, plugins)
     setup = Setup(settings, plugins, peers, config.flags(), restore)
     repairs = Repairs(setup, listeners)
-    hash_threads = HashThreads()
     damage = None
     while node := await _open_node(repairs.open_node(damage), stop):
         try:
@@ -163,7 +161,7 @@ async def _serve_until(
             table = build_table(
                 node.replica,
                 reflect=config.grpc_reflection,
-                hashes=HashQueue(hash_threads.run, hash_threads.slots),
+                make_hashes=_make_hash_queue,
                 log_in_outside=outside_logins(node.replica) if outside_logins else None,
             )
             phase = Serving(node, table, repairs.repair.count)
@@ -179,6 +177,13 @@ async def _serve_until(
         gc.unfreeze()  # The damaged member is garbage now.
     LOG.info("stopped during startup")
     return 0
+
+
+def _make_hash_queue() -> HashQueue:
+    from revstore_member.server.hash_threads import HashThreads  # Only users need it.
+
+    threads = HashThreads()
+    return HashQueue(threads.run, threads.slots)
 
 
 async def _open_node(

@@ -5,7 +5,7 @@ import random
 from revstore.common import kernels
 from revstore.errors import ApiError
 from revstore.proto.rpc_pb2 import LeaseKeepAliveRequest
-from revstore_member.state.lease import renewals
+from revstore_member.replica.serving import leases
 
 BATCHES = 300
 LONG_CASES = 1_000_000
@@ -24,10 +24,10 @@ def damage(rng, request):
 
 def serve(requests, header, ttls):
     try:
-        lease_ids = renewals.read_requests(requests)
+        lease_ids = leases.read_renewals(requests)
     except ApiError as error:
         return error.message
-    return lease_ids, renewals.write_responses(header, lease_ids, ttls)
+    return lease_ids, leases.encode_renewals(header, lease_ids, ttls)
 
 
 def compare(seed):

@@ -17,9 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.kernels import Kernel
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.types import ApplyResult
@@ -30,13 +32,18 @@ from revstore_member.replica.serving.proposals import Proposer
 from revstore_member.replica.serving.reads import Reads
 from revstore_member.replica.settings import MemberSettings
 from revstore_member.replica.shell_interface import Shell
-from revstore_member.state.lease import renewals
 from revstore_member.state.lease.lessor import Lessor
 from revstore_member.state.mvcc.rows.records import messages_field
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.requests import OnFinished, OnResponse, Tag, parse
 
+if TYPE_CHECKING:
+    from revstore_member.replica.serving import renewals_kernel
+
 LOG = logs.get(__name__)
+_KERNEL: Kernel[renewals_kernel.Code] = Kernel(
+    "revstore_member.replica.serving", "renewals"
+)
 
 DEPOSED = frozenset({errors.LEADER_CHANGED, errors.NO_LEADER, errors.PROPOSAL_DROPPED})
 """Retryable errors from a member that is no longer the leader."""
@@ -247,7 +254,7 @@ class Leases:
             if not self._view.is_leader or self._data_mismatch():
                 raise errors.LEADER_CHANGED.fresh()
             if name == "LeaseKeepAlive":
-                [lease_id] = renewals.read_requests((message,))
+                [lease_id] = read_renewals((message,))
                 self.renew(lease_id, respond)
             elif name == "LeaseTimeToLive":
                 query = parse(rpc_pb2.LeaseTimeToLiveRequest.FromString, message)
@@ -258,6 +265,42 @@ class Leases:
             respond(exc)
 
 
+def read_renewals(messages: Sequence[bytes]) -> list[int]:
+    """Return each request's lease ID. Raises: ApiError if one is malformed.
+
+    Kernel: ``renewals_kernel.read_renewals``
+    (tests/system/kernels/compare_renewals.py).
+    """
+    if (code := _KERNEL.code) is not None:
+        lease_ids = code.read_renewals(messages)
+        if not isinstance(lease_ids, str):
+            return lease_ids
+        _KERNEL.decline(lease_ids)
+    return [
+        parse(rpc_pb2.LeaseKeepAliveRequest.FromString, each).ID for each in messages
+    ]
+
+
+def encode_renewals(
+    header: bytes, lease_ids: Sequence[int], ttls: Sequence[int]
+) -> list[bytes]:
+    """Return a response for each TTL; there may be more IDs.
+
+    Kernel: ``renewals_kernel.encode_renewals``
+    (tests/system/kernels/compare_renewals.py).
+    """
+    if (code := _KERNEL.code) is not None:
+        return code.encode_renewals(header, lease_ids, ttls)
+    # Reused, because creating a message takes longer than the renewal.
+    response = rpc_pb2.LeaseKeepAliveResponse()
+    messages = []
+    for lease_id, ttl in zip(lease_ids, ttls, strict=False):
+        response.ID = lease_id
+        response.TTL = ttl
+        messages.append(header + response.SerializeToString())
+    return messages
+
+
 def _encode_renewal(lease_id: int, ttl: int) -> bytes:
     """Return a renewal's response without its header."""
-    return renewals.write_responses(b"", (lease_id,), (ttl,))[0]
+    return encode_renewals(b"", (lease_id,), (ttl,))[0]

@@ -35,7 +35,7 @@ UNUSED = (
         "revstore_features.integrity.agreement.migration_check",
     ),
 )
-MODULES_MAX, KERNELS_MAX = 550, 15
+MODULES_MAX, KERNELS_MAX = 550, 16
 """Limits on revstore's own modules, each of which costs up to a millisecond."""
 
 

@@ -1,4 +1,4 @@
-"""Reads and writes the messages of lease renewals; see ``renewals``."""
+"""Reads and writes the messages of lease renewals; see ``leases``."""
 
 from libc.stdint cimport int64_t, uint64_t
 
@@ -13,10 +13,10 @@ cdef enum:  # LeaseKeepAliveRequest and LeaseKeepAliveResponse
     RESPONSE_TTL = 0x18
 
 
-def read_requests(messages):
+def read_renewals(messages):
     """Return the lease IDs, unless a request has anything else.
 
-    Python: ``renewals.read_requests``.
+    Python: ``leases.read_renewals``.
     """
     cdef list lease_ids = []
     cdef Span unread
@@ -32,8 +32,8 @@ def read_requests(messages):
     return lease_ids
 
 
-def write_responses(bytes header not None, lease_ids, ttls):
-    """Python: ``renewals.write_responses``."""
+def encode_renewals(bytes header not None, lease_ids, ttls):
+    """Python: ``leases.encode_renewals``."""
     cdef list messages = []
     cdef int64_t lease_id, ttl
     cdef size_t size
