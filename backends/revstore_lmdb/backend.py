@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import mmap
 import shutil
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -79,9 +79,9 @@ from revstore_lmdb.environment import (
     storage_error,
     unmap,
 )
-from revstore_lmdb.free_pages import Passes, merge_free_lists
+from revstore_lmdb.free_pages import Engine, Passes
 from revstore_lmdb.guard import Guard
-from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
+from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, SPACER_ROW, Keyspace
 from revstore_lmdb.old_layout import FAILED_SPLIT, REWRITE_FILES
 from revstore_lmdb.page_map import PageMap, map_pages
 from revstore_lmdb.pages import IS_SUPPORTED
@@ -133,9 +133,10 @@ class LmdbBackend(Backend):
         self._whole_reads = 0
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
-        self._passes = Passes(
-            directory, self.stats, self._merge_lists, self._spare_view
+        engine = Engine(
+            self.stats, self._set_spacer, self._spare_view, self._has_old_views
         )
+        self._passes = Passes(directory, engine)
         self.views = Views()
         self._write_lock = native.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
@@ -252,20 +253,21 @@ class LmdbBackend(Backend):
             self.prepare_writes()
             changes = batch.keyspaces.values()
             rows = sum(len(part.puts) + len(part.deletes) for part in changes)
-            sizes = (survey(part.puts).size_bytes for part in changes)
-            started_at = native.perf_counter()
-            with self._writing(sizes, durability):
-                while not self._try_write(batch):
-                    self._grow()
+            size_bytes = sum(survey(part.puts).size_bytes for part in changes)
+            with self._writing(size_bytes, durability):
+                duration_s = self._commit(batch)
                 self._check_replaced_pages()
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
-                duration_s = native.perf_counter() - started_at
-                if rows >= LARGE_BATCH_ROWS:
+                if self._pages is not None:
+                    self.guard.remember()  # Passes read the statistics.
+                    # A large value takes time for each of its pages, on any disk.
+                    work = rows + size_bytes // mmap.PAGESIZE
+                    self._passes.after_commit(
+                        self._pages, self._quota_bytes, work, duration_s
+                    )
+                if rows >= LARGE_BATCH_ROWS and not self._passes.is_active:
                     self._release_pages()
-            if self._passes.record_commit(rows, duration_s) and self._pages is not None:
-                with self._writing((), Durability.ORDERED):
-                    self._passes.advance(self._pages, self._quota_bytes)
 
     def write_sorted(self, parts: Sequence[SortedRows], durability: Durability) -> None:
         """See ``Backend.write_sorted``."""
@@ -273,20 +275,22 @@ class LmdbBackend(Backend):
             self.prepare_writes()
             # A rewrite has to record the batch.
             if self._rewrite is None:
-                with self._writing((part.size_bytes for part in parts), durability):
+                with self._writing(sum(part.size_bytes for part in parts), durability):
                     if try_append(self._env, self._spaces, parts):
                         self._check_replaced_pages()
                         return
             super().write_sorted(parts, durability)
 
     @contextmanager
-    def _writing(self, sizes: Iterable[int], durability: Durability) -> Iterator[None]:
-        """Prepare and complete a commit that puts rows of these sizes."""
+    def _writing(self, size_bytes: int, durability: Durability) -> Iterator[None]:
+        """Prepare and complete a commit that puts rows of this size."""
         try:
             self.guard.check()
             self.views.collect()
-            self._close_stalled_views(sizes)
+            self._close_stalled_views(size_bytes)
             self._choose_readahead()
+            if self._pages is not None:
+                self._passes.before_commit(self._pages, self._quota_bytes)
             yield
             self.guard.remember()
             if durability >= Durability.SYNC:
@@ -298,7 +302,7 @@ class LmdbBackend(Backend):
         """See ``Backend.set_quota``."""
         self._quota_bytes = size_bytes
 
-    def _close_stalled_views(self, sizes: Iterable[int]) -> None:
+    def _close_stalled_views(self, added_bytes: int) -> None:
         """Close old read views that would make the file outgrow the quota.
 
         LMDB cannot reuse any page that was freed after its oldest reader started.
@@ -312,17 +316,16 @@ class LmdbBackend(Backend):
         if not stalled or not self._quota_bytes:
             return
         full_bytes = max(self._quota_bytes, self.stats().size_in_use_bytes)
-        if size + sum(sizes) > full_bytes * FILE_QUOTAS_MAX:
+        if size + added_bytes > full_bytes * FILE_QUOTAS_MAX:
             for view in stalled:
                 view.end(STALLED)
 
-    def _try_write(self, batch: WriteBatch) -> bool:
-        """Commit a batch; return False if the map is full and nothing was written."""
-        try:
-            commit(self._env, self._spaces, batch.keyspaces)
-        except lmdb.MapFullError:
-            return False
-        return True
+    def _commit(self, batch: WriteBatch) -> float:
+        """Commit a batch, and return the seconds that the disk took for it."""
+        while True:
+            with suppress(lmdb.MapFullError):  # Nothing was written then.
+                return commit(self._env, self._spaces, batch.keyspaces)
+            self._grow()
 
     def _check_replaced_pages(self) -> None:
         """Fail if the last commit copied a damaged page, and so may have lost rows."""
@@ -333,9 +336,21 @@ class LmdbBackend(Backend):
             self.guard.mark_suspect()
             raise
 
-    def _merge_lists(self, free_bytes: int) -> None:
-        merge_free_lists(self._env, next(iter(self._spaces.values())), free_bytes)
+    def _set_spacer(self, size_bytes: int) -> None:
+        layers = next(iter(self._spaces.values())).layers
+        with suppress(lmdb.MapFullError), self._env.begin(write=True) as txn:
+            if size_bytes:
+                txn.put(SPACER_ROW, bytes(size_bytes), db=layers)
+            else:
+                txn.delete(SPACER_ROW, db=layers)
+        if not size_bytes:
+            self._release_pages()
         self.guard.remember()
+
+    def _has_old_views(self) -> bool:
+        newest = self._env.info()["last_txnid"]
+        is_old = (view.commit_id < newest for view in self.views.current())
+        return self._rewrite is not None or any(is_old)
 
     def _spare_view(self) -> Snapshot | None:
         is_full = len(self.views.all()) >= self._options.readers_max
@@ -350,7 +365,7 @@ class LmdbBackend(Backend):
         free_pages_bytes = stats.size_bytes - stats.size_in_use_bytes
         # The commit itself needs a few pages.
         if RELEASE_BYTES < shutil.disk_usage(self._directory).free < free_pages_bytes:
-            with self._writing((), Durability.ORDERED):
+            with self._writing(0, Durability.ORDERED):
                 self._release_pages()
 
     def _release_pages(self) -> None:
@@ -518,9 +533,11 @@ class LmdbBackend(Backend):
                 entries += stat["entries"]
             page_bytes = self._env.stat()["psize"]
         size = (info["last_pgno"] + 1) * page_bytes
+        in_use = min(size, pages * page_bytes)
         return BackendStats(
             size_bytes=size,
-            size_in_use_bytes=min(size, pages * page_bytes),
+            size_in_use_bytes=in_use,
+            kept_free_bytes=self._passes.kept_bytes(size, in_use),
             engine={
                 "rows": entries,
                 "map_bytes": info["map_size"],

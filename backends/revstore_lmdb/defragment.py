@@ -22,7 +22,7 @@ from revstore.errors import StorageError
 from revstore.interfaces.backend import Pair, WriteBatch
 from revstore.interfaces.plugin_tools import CHUNK_ITEMS, pause_if_due
 from revstore_lmdb.directory import DATA_FILE
-from revstore_lmdb.long_keys import Keyspace
+from revstore_lmdb.long_keys import SPACER_ROW, Keyspace
 from revstore_lmdb.old_layout import read_whole
 from revstore_lmdb.padding import database_names
 from revstore_lmdb.page_map import PageMap
@@ -122,7 +122,9 @@ class Rewrite:
             rows_name, layers_name = database_names(space.padding, name)
             if space.padding == target.padding:
                 yield from self._copy_rows(rows_name, space.rows, target.rows)
-                yield from self._copy_rows(layers_name, space.layers, target.layers)
+                yield from self._copy_rows(
+                    layers_name, space.layers, target.layers, SPACER_ROW
+                )
             else:
                 yield from self._convert(name, rows_name)
         self._txn.abort()
@@ -137,9 +139,17 @@ class Rewrite:
             raise self._failure
 
     def _copy_rows(
-        self, name: bytes, source: lmdb._Database, target: lmdb._Database
+        self,
+        name: bytes,
+        source: lmdb._Database,
+        target: lmdb._Database,
+        omitted_key: bytes = b"",
     ) -> Iterator[None]:
         rows = self._prefetched(name, self._txn.cursor(source).iternext(True, True))
+        expected = self._txn.stat(source)["entries"]
+        if omitted_key and self._txn.cursor(source).set_key(omitted_key):
+            rows = (row for row in rows if row[0] != omitted_key)
+            expected -= 1
         copied = 1
         while copied:
             with self._copy.begin(write=True) as txn, txn.cursor(target) as cursor:
@@ -148,7 +158,7 @@ class Rewrite:
             self._check()
         # Appending silently drops a key that is out of order.
         with self._copy.begin() as txn:
-            if txn.stat(target)["entries"] != self._txn.stat(source)["entries"]:
+            if txn.stat(target)["entries"] != expected:
                 raise lmdb.CorruptedError("rows are missing or out of order")
 
     def _prefetched(self, name: bytes, rows: Iterator[Pair]) -> Iterator[Pair]:
@@ -197,7 +207,8 @@ class Rewrite:
     def _commit(self, batch: WriteBatch) -> None:
         while True:
             try:
-                return commit(self._copy, self._copy_spaces, batch.keyspaces)
+                commit(self._copy, self._copy_spaces, batch.keyspaces)
+                return
             except lmdb.MapFullError:
                 # The copy can outgrow the store: by padding, or as its full pages split.
                 self._copy.set_mapsize(2 * self._copy.info()["map_size"])

@@ -16,8 +16,8 @@ Invariants:
    marker into its layer therefore yields all keys in order.
 3. A remainder has at least one byte, and a layer with a marker is not empty. Deleting
    the last row of a layer also deletes its marker, up to the root.
-4. IDs start at 1 and are never reused. ID 0 is reserved for two rows: the next ID, and
-   the value of the empty key, which LMDB does not support.
+4. IDs start at 1 and are never reused. ID 0 is reserved for the next ID, the value of
+   the empty key, which LMDB does not support, and the spacer of ``free_pages``.
 5. A keyspace without long keys has only the ID 0 rows in ``layers``, so reading it
    has no per-row overhead.
 """
@@ -58,6 +58,7 @@ Blocks start small and double, so short ranges do not over-read by much.
 
 NEXT_ID_ROW = bytes(ID_BYTES) + b"n"
 EMPTY_KEY_ROW = bytes(ID_BYTES) + b"e"
+SPACER_ROW = bytes(ID_BYTES) + b"s"
 FIRST_LAYER = (1).to_bytes(ID_BYTES, "big")
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import sys
+from array import array
 from bisect import bisect
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -263,39 +264,63 @@ class PageMap:
 
     def _freed_by(self, meta: Meta) -> bytes:
         """Return the pages that the newest commit freed: a count, then descending."""
-        node = self._free_list_node(meta, -1)
+        node = next(self._free_lists(meta.free.root, meta.free.depth, -1), None)
         if node is None or self.key(node) != NUMBER.pack(meta.transaction):
             return b""
+        start, size = self._locate_list(node)
+        record: bytes = self._source[start : start + size]
+        return record
+
+    def count_replaced(self) -> int:
+        """Count the pages that the last commit freed. No write may be running."""
+        return int.from_bytes(
+            self._freed_by(self._metas()[0])[:NUMBER_BYTES], sys.byteorder
+        )
+
+    def count_free_lists(self) -> int:
+        """Count the lists of free pages. No write may be running."""
+        return self._metas()[0].free.entries
+
+    def has_ordered_free(self, count: int) -> bool:
+        """Return whether LMDB will reuse more than this many pages in the file's order.
+
+        No write may be running.
+        """
+        free = self._metas()[0].free
+        previous = 0
+        for node in self._free_lists(free.root, free.depth, 1):
+            start, size = self._locate_list(node)
+            numbers = array("Q", self._source[start : start + size]) or array("Q", [0])
+            if descending := numbers[1 : 1 + numbers[0]]:
+                if descending[-1] < previous:
+                    break
+                previous = descending[0]
+                count -= len(descending)
+                if count < 0:
+                    return True
+        return False
+
+    def _free_lists(self, root: int, depth: int, step: Literal[1, -1]) -> Iterator[int]:
+        """Yield the nodes of the lists of free pages, oldest or newest first."""
+        if root == NO_PAGE:
+            return
+        origin, pointers = self.open_page(root, BRANCH if depth > 1 else LEAF)
+        for pointer in pointers[::step]:
+            if depth > 1:
+                child = self.child(origin + pointer)
+                yield from self._free_lists(child, min(depth, DEPTH_MAX) - 1, step)
+            else:
+                yield origin + pointer
+
+    def _locate_list(self, node: int) -> tuple[int, int]:
+        """Return the offset and size of a node's list of free pages."""
         size, flags, key_bytes = _read_node(self.data, node)
         start = node + NODE_BYTES + key_bytes
         if flags & BIG_VALUE:
             number = NUMBER.unpack_from(self.data, start)[0]
             start = number * self._page_bytes + self._header_bytes
         self._check_number((start + size - 1) // self._page_bytes)
-        record: bytes = self._source[start : start + size - size % NUMBER_BYTES]
-        return record
-
-    def free_since(self) -> tuple[int, int]:
-        """Return the commit of the oldest list of free pages, and the newest commit.
-
-        No write may be running.
-        """
-        newest = self._metas()[0]
-        node = self._free_list_node(newest, 0)
-        if node is None:
-            return newest.transaction, newest.transaction
-        return int.from_bytes(self.key(node), sys.byteorder), newest.transaction
-
-    def _free_list_node(self, meta: Meta, end: Literal[0, -1]) -> int | None:
-        """Return the first or the last node of the free list, unless that is empty."""
-        number = meta.free.root
-        if number == NO_PAGE:
-            return None
-        for _ in range(min(meta.free.depth, DEPTH_MAX) - 1):
-            origin, pointers = self.open_page(number, BRANCH)
-            number = self.child(origin + pointers[end])
-        origin, pointers = self.open_page(number, LEAF)
-        return origin + pointers[end]
+        return start, size - size % NUMBER_BYTES
 
     def _metas(self) -> list[Meta]:
         """Return both meta pages, newest first."""

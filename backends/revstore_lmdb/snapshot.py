@@ -128,6 +128,8 @@ class LmdbSnapshot(Snapshot):
     ) -> None:
         """Switch to another transaction that sees the same data (invariant 2)."""
         self.txn = txn
+        self.commit_id = txn.id()
+        """The commit that this view reads. Unlike ``txn``, it needs no ``lock``."""
         self._spaces = spaces
         self._mapped = mapped
         self._checks: dict[lmdb._Database, TreeCheck] = {}

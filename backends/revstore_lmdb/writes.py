@@ -13,7 +13,7 @@ import lmdb
 
 from revstore.interfaces.backend import VALUE_BYTES_MAX, KeyspaceBatch, Pair, SortedRows
 from revstore.interfaces.backend_tools import paced, survey
-from revstore.interfaces.plugin_tools import chunks, pause_if_due
+from revstore.interfaces.plugin_tools import chunks, native, pause_if_due
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import SHORT_BYTES_MAX, Keyspace
 from revstore_lmdb.padding import pad, pad_range, pad_rows
@@ -29,8 +29,10 @@ def commit(
     env: lmdb.Environment,
     spaces: Mapping[str, Keyspace],
     keyspaces: Mapping[str, KeyspaceBatch],
-) -> None:
+) -> float:
     """Apply range deletes, then deletes, then puts (B-02), in one transaction.
+
+    Returns the seconds that the disk took to write its pages.
 
     Raises:
         lmdb.Error: LMDB failed or the map is full; nothing was written.
@@ -44,6 +46,8 @@ def commit(
             _delete_keys(txn, space, changes.deletes)
             if changes.puts:
                 _put_all(txn, space, changes)
+        started_at = native.perf_counter()
+    return native.perf_counter() - started_at
 
 
 def try_append(

@@ -157,6 +157,9 @@ class BackendStats(msgspec.Struct, frozen=True):
     """The used bytes by the measure of the plugin's earlier version that wrote the store,
     if that counted less. A store that only the new measure puts over its quota then keeps
     accepting writes. Report it until ``prepare_writes`` (B-39)."""
+    kept_free_bytes: int = 0
+    """The free part of ``size_bytes`` that the engine needs for its current load. The store
+    does not shrink the files by itself to get that back."""
 
 
 class KeyspaceBatch:

@@ -28,6 +28,7 @@ from revstore_library.embedded.sync import EmbeddedStore
 from revstore_library.store.calls import Call
 from revstore_library.store.methods import DELETE, TXN
 from revstore_lmdb import free_pages
+from revstore_lmdb.disk_limit import DiskLimit
 from revstore_member.replica.replica import Replica
 from revstore_member.state.mvcc.writes.disk_room import DiskRoom
 from revstore_member.state.requests import Tag
@@ -127,9 +128,9 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     if plan.skips_log:
         journal.TABLE_SHARE_MIN = 1 / 16
     if plan.has_passes:
-        free_pages.SLOW_ROWS_MIN = free_pages.SLOW_ROW_S = (
-            free_pages.STORE_BYTES_MIN
-        ) = 0
+        DiskLimit.is_reached = DiskLimit.is_felt = lambda *_: True  # type: ignore[method-assign]
+        free_pages.STORE_BYTES_MIN = free_pages.OTHER_FILES_BYTES = 0
+        free_pages.SPACER_BYTES, free_pages.PASS_SPACERS_MIN = 16 << 10, 1
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(

@@ -88,14 +88,14 @@ class Shrinking:
         self._defragmentation.withdraw(self._on_finished)
 
     def _needed_bytes(self, stats: BackendStats) -> int:
-        """Return the size that the files would have after a defragmentation."""
+        """Return the size that the files would keep after a defragmentation."""
         if not self._store.backend.capabilities.defers_deletes:
-            return stats.size_in_use_bytes
+            return stats.size_in_use_bytes + stats.kept_free_bytes
         # Such an engine counts deleted rows as used, and may compress the others. Deleted
         # rows only ever add to its size, so the lowest ratio is the nearest to the truth.
         data_bytes = max(self._space.data.total_bytes, 1)
         self._density = min(self._density, stats.size_in_use_bytes / data_bytes)
-        return int(self._density * data_bytes)
+        return int(self._density * data_bytes) + stats.kept_free_bytes
 
     def _is_urgent(self, now: float, stats: BackendStats) -> bool:
         """Return whether the disk is nearly full, although the files have free pages.

@@ -9,6 +9,7 @@ Sizes are shares of the configured flush size. The rules:
 2. A flush that delays the log halves the size, which then recovers slowly.
 3. If the disk is busy with flushes most of the time, they grow regardless.
 4. Writes wait for the next flush rather than make it take longer than ``STALL_S``.
+5. If writes wait for a flush that is much shorter, the next one is larger.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ RECOVERY_S = 30.0
 """The time in which a size that the disk has limited may double."""
 BUSY_TIME_SHARE = 0.6
 STALL_S = 0.2
+ROOM_GROWTH = 1.25
+"""A disk may allow a burst, so a short flush does not prove that a much larger one fits."""
 LIMITED_FLUSHES = 3
 """This many stalls in a row show a limit of the disk; fewer may be a hiccup."""
 USUAL_FLUSHES = 8
@@ -90,22 +93,24 @@ class FlushSizes:
         recovery = 2 ** min(period_s / RECOVERY_S, 1.0)
         self._due_max *= recovery
         self._room_max *= recovery
-        self._adapt_room(flush.size, duration_s, stall_s)
+        self._adapt_room(flush, duration_s, stall_s)
         self._adapt_due(flush.size, time_share, delay_s)
         if self._stall_count >= LIMITED_FLUSHES and time_share > BUSY_TIME_SHARE:
             self._record_held_back(stall_s)
 
-    def _adapt_room(self, size: float, duration_s: float, stall_s: float) -> None:
-        """Rule 4."""
+    def _adapt_room(self, flush: FlushTimes, duration_s: float, stall_s: float) -> None:
+        """Rules 4 and 5."""
         if stall_s > STALL_S / 2:
             # Some writes then wait for all of the flush.
-            room = size * STALL_S / max(duration_s, stall_s)
+            room = flush.size * STALL_S / max(duration_s, stall_s)
             self._stall_count += 1
             if self._stall_count >= LIMITED_FLUSHES:
                 self._room_max = max(room, SHARE_MIN)
         else:
             room = 2 * self.room
             self._stall_count = 0
+        if flush.overload_s and ROOM_GROWTH * duration_s <= STALL_S:
+            self._room_max = max(self._room_max, ROOM_GROWTH * flush.size)
         self.room = max(min(room, self._room_max), SHARE_MIN)
 
     def _adapt_due(self, size: float, time_share: float, delay_s: float) -> None:

@@ -92,6 +92,19 @@ def test_sizes_recover_with_the_disk():
     assert sizes.room > 1
 
 
+def test_flushes_grow_at_once_when_pages_get_cheaper():
+    """Writes still wait for them, so the limit of the slow times would waste the disk."""
+    sizes = FlushSizes()
+    run(sizes, Disk(3000), rate=50_000, time_s=10)
+    disk, now = Disk(15_000), 11.0
+    for _ in range(12):
+        duration_s = disk.flush_s(sizes.room * EVENTS)
+        ended_at = now + duration_s
+        sizes.on_flushed(FlushTimes(sizes.room, now, ended_at, 0, 0, duration_s))
+        now = ended_at
+    assert duration_s == pytest.approx(flush_sizes.STALL_S, rel=0.2)
+
+
 def test_a_pause_starts_over():
     """The disk may have used up its burst credit meanwhile."""
     sizes = FlushSizes()

@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from revstore.proto import rpc_pb2
+from revstore_lmdb.free_pages import Passes
 from revstore_member.replica.member_state import MemberSummary
 from revstore_member.replica.peers.calls import PeerCalls
 from revstore_member.replica.space.shrink_turns import TIMEOUT_S, ShrinkTurns
@@ -75,6 +76,15 @@ def test_it_can_be_turned_off(make_cluster):
     cluster = empty_after_filling(make_cluster, ["lmdb"], shrink_after_s=0)
     cluster.advance(FOREVER_S)
     assert not are_small(cluster)
+
+
+def test_space_that_the_engine_needs_is_kept(make_cluster):
+    """LMDB's passes would make the file grow again at once."""
+    cluster = empty_after_filling(make_cluster, ["lmdb"])
+    with patch.object(Passes, "kept_bytes", return_value=1 << 30):
+        cluster.advance(FOREVER_S)
+    assert not are_small(cluster)
+    cluster.until(lambda: are_small(cluster), FOREVER_S)
 
 
 def test_waits_for_room(make_cluster, caplog):
