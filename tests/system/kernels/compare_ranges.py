@@ -136,6 +136,21 @@ def compare_malformed_rows(rng):
         stripped = records.RANGES.code.strip_values([row])
         if stripped != "damage":
             assert stripped == [records.strip_value(row)], row
+        size = records.RANGES.code.pair_bytes([row])
+        assert size == "damage" or size == records.pair_size(row), row
+
+
+def compare_pair_bytes(rng):
+    """Lengths take one to three bytes, and an empty value has no field."""
+    sizes = (1, 127, 128, 20_000)
+    pairs = [(b"k" * rng.choice(sizes), bytes(rng.choice((0, *sizes)))) for _ in sizes]
+    rows = [
+        records.encode_kv(key, 2, 300, 4, value, rng.choice((0, 7)))
+        for key, value in pairs
+    ]
+    total = sum(len(key) + len(value) for key, value in pairs)
+    assert records.RANGES.code.pair_bytes(rows) == total
+    assert sum(map(records.pair_size, rows)) == total
 
 
 def compare(seed):
@@ -162,4 +177,5 @@ def compare(seed):
     reasons = {reason for _, reason in kernels.declines - declines}
     assert reasons <= ({"long_key"} if has_long_keys else set()), reasons
     compare_malformed_rows(rng)
+    compare_pair_bytes(rng)
     return ROUNDS * READS

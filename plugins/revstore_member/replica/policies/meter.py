@@ -29,7 +29,7 @@ from revstore.types import Event
 from revstore_member.replica.policies.prefix_set import PrefixSet, end_of
 from revstore_member.replica.scheduler import MakeChore
 from revstore_member.state.mvcc.reads.view import View
-from revstore_member.state.mvcc.rows.records import decode_version, pair_size
+from revstore_member.state.mvcc.rows.records import decode_version, pair_bytes
 from revstore_member.state.mvcc.store import Store
 
 STEP_EVENTS = 1024
@@ -160,7 +160,7 @@ class PrefixMeter:
         prefix = next(iter(self._counts))
         count = self._counts.pop(prefix)
         rows, resume = self.view.page(count.position, end_of(prefix))
-        size = _plus(count.size, len(rows), sum(map(pair_size, rows)))
+        size = _plus(count.size, len(rows), pair_bytes(rows))
         if resume is None:
             self.totals[prefix] = size
         else:
@@ -192,7 +192,7 @@ class PrefixMeter:
             if event.revision != sizes_revision:
                 sizes, sizes_revision = {}, event.revision
             old = sizes[key] if key in sizes else self._size_before(event)
-            new = 0 if event.deleted else pair_size(event.kv)
+            new = 0 if event.deleted else pair_bytes([event.kv])
             sizes[key] = new
             for prefix in prefixes:
                 count = self._counts.get(prefix)
@@ -214,7 +214,7 @@ class PrefixMeter:
         # An event may lack the row that it has replaced, to save memory.
         if row is None and (event.deleted or decode_version(event.kv) > 1):
             row = self.view.at_revision(event.revision - 1).get(event.key)
-        return pair_size(row) if row else 0
+        return pair_bytes([row]) if row else 0
 
     def _add(self, prefix: bytes, change: PrefixSize) -> None:
         if prefix in self.totals:

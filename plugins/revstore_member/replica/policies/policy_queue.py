@@ -40,7 +40,7 @@ from revstore_member.replica.policies.review import Review
 from revstore_member.replica.serving.long_reads import LongReads
 from revstore_member.replica.shell_interface import Shell
 from revstore_member.state.mvcc.reads.view import ReadTxn
-from revstore_member.state.mvcc.rows.records import pair_size
+from revstore_member.state.mvcc.rows.records import pair_bytes
 from revstore_member.state.mvcc.store import Store
 from revstore_member.state.plans import STEP_OPS
 
@@ -218,7 +218,7 @@ class PolicyQueue:
         with self._store.pin(batch.revision):
             for number, key in enumerate(keys, 1):
                 if row := view.get(key):
-                    sizes[key] = pair_size(row)
+                    sizes[key] = pair_bytes([row])
                 if not number % STEP_OPS:
                     yield
         batch.forecast = Forecast(batch.prefixes, totals, sizes)

@@ -11,6 +11,9 @@ from revstore_member.replica.settings import PluginChoice
 from revstore_member.state.mvcc.reads.query import RangeQuery
 from revstore_member.state.mvcc.rows.records import decode_kv
 from tests.support.members.featured import FeaturedMember
+from tests.support.requests.ops import delete, nested, put, txn
+
+NEVER = [rpc_pb2.Compare(key=b"absent", target="VERSION", version=1)]
 
 
 class Rule(Policy):
@@ -43,6 +46,42 @@ def manager(**policies):
 
 def quota_role(prefix, kind, amount):
     return rpc_pb2.AuthRoleAddRequest(name=QuotaRole.of(prefix, kind, amount).role)
+
+
+def put_request(key, value=b""):
+    return rpc_pb2.PutRequest(key=key, value=value)
+
+
+def random_write(random):
+    """Return a call's path and request. Some are invalid, or lack their lease."""
+
+    def key():
+        return random.choice([b"p/", b"p/q/", b"r/"]) + b"%d" % random.randrange(12)
+
+    def op(depth):
+        choice = random.random()
+        if choice < 0.65:
+            value = bytes(random.choice([0, 5, 40, 200]))
+            return put(key(), value, lease=random.choice([0, 0, 1]))
+        if choice < 0.85 or depth > 1:
+            return delete(key(), key() if choice < 0.68 else b"")
+        return nested(*branch(depth + 1), failure=branch(depth + 1), compare=compare())
+
+    def branch(depth):
+        return [op(depth) for _ in range(random.randrange(4))]
+
+    def compare():
+        return random.choice([[], NEVER])
+
+    return random.choices(
+        [
+            ("KV/Txn", txn(*branch(0), failure=branch(0), compare=compare())),
+            ("KV/Put", put(key(), bytes(random.randrange(150))).request_put),
+            ("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=1, TTL=100)),
+            ("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=1)),
+        ],
+        [10, 10, 2, 1],
+    )[0]
 
 
 def is_refusal(outcome):

@@ -17,11 +17,16 @@ from revstore_member.replica.policies.quota_roles import (
 )
 from revstore_member.state.mvcc.writes import write
 from revstore_member.state.requests import Tag
-from tests.plugins.member.policies.members import is_refusal, quota_role, true_size
+from tests.plugins.member.policies.members import (
+    NEVER,
+    is_refusal,
+    put_request,
+    quota_role,
+    random_write,
+    true_size,
+)
 from tests.support.members.virtual_cluster import VirtualCluster
 from tests.support.requests.ops import delete, nested, put, txn
-
-NEVER = [rpc_pb2.Compare(key=b"absent", target="VERSION", version=1)]
 
 
 @pytest.mark.parametrize("prefix", [b"/a/", b"%2F", b"\xff\0 \n", "é=1/".encode()])
@@ -101,38 +106,6 @@ def test_expiry_makes_room(start):
     assert not member.takes(b"p/b")
     member.advance(4)
     assert member.takes(b"p/b")
-
-
-def random_write(random):
-    """Return a call's path and request. Some are invalid, or lack their lease."""
-
-    def key():
-        return random.choice([b"p/", b"p/q/", b"r/"]) + b"%d" % random.randrange(12)
-
-    def op(depth):
-        choice = random.random()
-        if choice < 0.65:
-            value = bytes(random.choice([0, 5, 40, 200]))
-            return put(key(), value, lease=random.choice([0, 0, 1]))
-        if choice < 0.85 or depth > 1:
-            return delete(key(), key() if choice < 0.68 else b"")
-        return nested(*branch(depth + 1), failure=branch(depth + 1), compare=compare())
-
-    def branch(depth):
-        return [op(depth) for _ in range(random.randrange(4))]
-
-    def compare():
-        return random.choice([[], NEVER])
-
-    return random.choices(
-        [
-            ("KV/Txn", txn(*branch(0), failure=branch(0), compare=compare())),
-            ("KV/Put", put(key(), bytes(random.randrange(150))).request_put),
-            ("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=1, TTL=100)),
-            ("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=1)),
-        ],
-        [10, 10, 2, 1],
-    )[0]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -271,10 +244,6 @@ def test_huge_deletion_holds_up_no_other_prefix(start, seed, monkeypatch):
     member.advance(1)
     assert not replica.store.expanding
     assert replica.policies.meter.totals == {p: true_size(replica, p) for p in prefixes}
-
-
-def put_request(key, value=b""):
-    return rpc_pb2.PutRequest(key=key, value=value)
 
 
 @pytest.mark.slow

@@ -19,9 +19,10 @@ from tests.plugins.member.policies.members import (
     PolicyMember,
     Rule,
     is_refusal,
+    put_request,
+    random_write,
     true_size,
 )
-from tests.plugins.member.policies.test_quotas import put_request, random_write
 from tests.support.members.featured import full_path
 from tests.support.requests.ops import delete, put, txn
 

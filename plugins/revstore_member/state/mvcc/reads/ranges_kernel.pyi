@@ -43,6 +43,7 @@ def count_delta(
     fresh: set[bytes],
     revision: int | None,
 ) -> int: ...
+def pair_bytes(rows: list[bytes]) -> int | str: ...
 def strip_values(rows: list[bytes]) -> list[bytes] | str: ...
 def first_changes_after(
     row_keys: list[bytes], revision: int
@@ -61,6 +62,7 @@ def frame(tag: int, messages: list[bytes], head: bytes, tail: bytes) -> bytes: .
 class Code:
     Merge: type[Merge]
     count_delta = staticmethod(count_delta)
+    pair_bytes = staticmethod(pair_bytes)
     strip_values = staticmethod(strip_values)
     first_changes_after = staticmethod(first_changes_after)
     replaced_keys = staticmethod(replaced_keys)

@@ -275,6 +275,24 @@ def strip_values(list rows):
     return "damage" if None in stripped else stripped
 
 
+def pair_bytes(list rows):
+    """Python: ``records.pair_bytes``."""
+    cdef uint64_t total = 0
+    cdef uint64_t create, mod
+    cdef Span row, tail, key, value
+    for stored in rows:
+        row = span_of(stored)
+        tail = after_version(row, &create, &mod)
+        if is_missing(tail) or not take_field(&row, KV_KEY, &key):
+            return "damage"
+        total += key.size
+        if byte_at(tail, 0) == KV_VALUE:
+            if not take_field(&tail, KV_VALUE, &value):
+                return "damage"
+            total += value.size
+    return total
+
+
 def first_changes_after(list row_keys, uint64_t revision):
     """Python: ``past_pages._first_changes_after``."""
     cdef dict changes = {}

@@ -159,6 +159,19 @@ def decode_lease(row: bytes) -> int:
     return lease_at(row, match.end()) if match else 0
 
 
+def pair_bytes(rows: list[bytes]) -> int:
+    """Return the total length of the keys and values of live rows.
+
+    Kernel: ``ranges_kernel.pair_bytes`` (tests/system/kernels/compare_ranges.py).
+    """
+    if RANGES.code is not None:
+        total = RANGES.code.pair_bytes(rows)
+        if not isinstance(total, str):
+            return total
+        RANGES.decline(total)
+    return sum(map(pair_size, rows))
+
+
 def pair_size(row: bytes) -> int:
     """Return the length of a live row's key plus that of its value."""
     key_bytes, key_start = read_varint(row, 1) if row[0] == _KEY_TAG else (0, 0)
