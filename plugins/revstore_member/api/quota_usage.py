@@ -9,7 +9,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from revstore.errors import NO_LEADER, ApiError
 from revstore.interfaces.transport import Call
-from revstore_member.api.messages import on_success, parse
+from revstore_member.api.messages import on_success
 from revstore_member.replica.policies.quota_report import (
     QUOTAS_PATH,
     PrefixUsage,
@@ -18,6 +18,7 @@ from revstore_member.replica.policies.quota_report import (
 )
 from revstore_member.replica.replica import Replica
 from revstore_member.replica.serving.request_text import show_name
+from revstore_member.state.requests import parse
 
 
 def serve(replica: Replica, call: Call, message: bytes) -> None:
