@@ -234,10 +234,15 @@ class GrpcStream(ServerStream):
             if not link.flush_scheduled:
                 link.schedule_flush()
         elif len(message) <= BURST_MESSAGE_BYTES_MAX:
-            burst.append(message)
-            self._burst_bytes += len(message) + MESSAGE_PREFIX_BYTES
-            if self._burst_bytes >= BURST_BYTES_MAX:
+            size = len(message) + MESSAGE_PREFIX_BYTES
+            if self._burst_bytes + size <= BURST_BYTES_MAX:
+                burst.append(message)
+                self._burst_bytes += size
+            else:
+                # A burst that fits into one frame does not pass through the queue.
                 self._send_burst()
+                self._burst = [message]
+                self._burst_bytes = size
             return
         else:
             self._send_burst()

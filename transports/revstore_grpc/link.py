@@ -93,6 +93,17 @@ class Link(BaseLink):
             self.abort()
             raise
 
+    def has_more_to_flush(self) -> bool:
+        """Return whether ``flush`` has any work left after ``write_output``."""
+        connection = self.connection
+        return bool(
+            connection.pending
+            or connection.queued_bytes
+            or self._backlogged
+            or connection.tick_moved
+            or connection.closed
+        )
+
     def write_output(self) -> None:
         """Write the queued output, leaving any resulting events for ``flush``."""
         while buffers := self.connection.output():

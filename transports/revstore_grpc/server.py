@@ -126,6 +126,8 @@ class GrpcServer(LinkServer["ServerLink"]):
         if not (link.calls or link.batches or link.closing):
             link.write_output()
             self.last_replied = None
+            if not link.has_more_to_flush():
+                return
         link.schedule_flush()
 
     def schedule_ping_ack(self, link: ServerLink) -> None:

@@ -206,7 +206,10 @@ class Reader:
         started_at: float,
     ) -> None:
         if isinstance(response, bytes):
-            if len(response) <= SMALL_RESPONSE_BYTES or call.claim_room(
+            if len(response) <= SMALL_RESPONSE_BYTES:
+                self._durations.succeeded.observe(perf_counter() - started_at)
+                call.reply(response)
+            elif call.claim_room(
                 len(response), partial(self._serve_again, call, request, info)
             ):
                 self._durations.succeeded.observe(perf_counter() - started_at)

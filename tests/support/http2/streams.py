@@ -47,9 +47,9 @@ class StreamClient(Wire):
         self.link = server.make_link()
         super().__init__(self.link.connection)
         self._path = path
-        self._socket = Socket(self.link)
+        self.socket = Socket(self.link)
         self._received = defaultdict(list)
-        self.link.connection_made(self._socket)
+        self.link.connection_made(self.socket)
         self.link.peer_name = "client:1"
         self.send(PREFACE, settings(*values), frame(FrameType.SETTINGS, ACK, 0))
 
@@ -64,8 +64,8 @@ class StreamClient(Wire):
     def received(self):
         """Return each stream's data and headers so far, and its reset's code."""
         self.link.flush()
-        output = b"".join(self._socket.writes)
-        self._socket.writes.clear()
+        output = b"".join(self.socket.writes)
+        self.socket.writes.clear()
         for each in parse_frames(output):
             parts = self._received[each.stream_id]
             if each.kind == FrameType.HEADERS:
