@@ -18,7 +18,8 @@ CHUNK_BYTES = 1 << 20
 def parkable_keys(overlay: Overlay) -> dict[bytes, int]:
     """Return the keys whose stored rows can stay, each with the deleting revision.
 
-    A key that is live again needs its place in CURRENT.
+    A key that is live again needs its place in CURRENT. A key that one transaction has
+    created and deleted has no row.
     """
     first_changes = {event.key: event for event in paced(overlay.events[::-1])}
     return {
@@ -27,6 +28,7 @@ def parkable_keys(overlay: Overlay) -> dict[bytes, int]:
         if event.deleted
         and first_changes[event.key] is event
         and overlay.records[event.key] is None
+        and event.key not in overlay.fresh
     }
 
 

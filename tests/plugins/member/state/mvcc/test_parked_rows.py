@@ -355,3 +355,15 @@ def test_compaction_spares_the_copies_of_parked_rows():
     assert store.flushes.displaced_bytes() > 1_000_000
     store.layers.active.compacted[REPLACED] = [put_key(12, key) for key in keys]
     assert store.flushes.displaced_bytes() == 0
+
+
+def test_key_that_a_transaction_creates_and_deletes_is_not_parked():
+    """It has no row, which the flush used to report as damage."""
+    store = open_store(memory_backend())
+    write = store.begin()
+    write.put(b"k", b"v", 0)
+    finish(write.delete(b"k", b"l", None))
+    write.commit()
+    store.flushes.flush()
+    assert store.range(ALL).count == 0
+    assert not store.layers.checked_view().ledger.parked_rows
