@@ -252,8 +252,8 @@ class LmdbBackend(Backend):
             check_batch(batch, durability, self._spaces, self.capabilities)
             self.prepare_writes()
             changes = batch.keyspaces.values()
-            rows = sum(len(part.puts) + len(part.deletes) for part in changes)
-            size_bytes = sum(survey(part.puts).size_bytes for part in changes)
+            rows = sum(len(part.read_puts()) + len(part.deletes) for part in changes)
+            size_bytes = sum(survey(part.read_puts()).size_bytes for part in changes)
             with self._writing(size_bytes, durability):
                 duration_s = self._commit(batch)
                 self._check_replaced_pages()

@@ -57,16 +57,6 @@ def pad_range(
     return pad(padding, lo), None if hi is None else pad(padding, hi)
 
 
-def pad_rows(padding: bytes, rows: Iterable[Pair]) -> list[Pair]:
-    """Pad rows whose keys are not empty.
-
-    Kernel: ``walk_kernel.pad_rows`` (tests/system/kernels/compare_padding.py).
-    """
-    if _KERNEL.code is None:
-        return [(padding + key, value) for key, value in rows]
-    return _KERNEL.code.pad_rows(padding, rows)
-
-
 def unpad(padding: bytes, stored: bytes) -> bytes:
     """Reverse ``pad``. Raises: CorruptedError."""
     key = stored[len(padding) :]

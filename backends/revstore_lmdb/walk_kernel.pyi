@@ -1,4 +1,3 @@
-from collections.abc import Iterable
 from typing import Self, type_check_only
 
 from revstore.interfaces.backend import Pair
@@ -23,12 +22,10 @@ class Tree:
 def check_freed(
     layout: dict[str, int], data: memoryview, pages: int, freed: bytes
 ) -> str | None: ...
-def pad_rows(padding: bytes, rows: Iterable[Pair]) -> list[Pair]: ...
 def unpad_rows(padding: bytes, rows: list[Pair]) -> list[Pair]: ...
 
 @type_check_only
 class Code:
     Tree: type[Tree]
     check_freed = staticmethod(check_freed)
-    pad_rows = staticmethod(pad_rows)
     unpad_rows = staticmethod(unpad_rows)

@@ -1,6 +1,6 @@
 """Walks and checks mapped pages without an object per row; see ``page_map``.
 
-It also adds and removes the ``padding`` of rows that pass through LMDB.
+It also removes the ``padding`` of rows that LMDB returns.
 The functions on single pages are in ``page_access.pxd``.
 
 Invariants:
@@ -19,7 +19,7 @@ from cpython.buffer cimport PyBuffer_Release
 from libc.stdint cimport uint8_t, uint64_t
 
 from revstore.common.spans cimport (
-    Span, Writer, blank, borrow, bytes_of, compare, crc32c, equals, finish, is_missing,
+    Span, Writer, blank, borrow, bytes_of, compare, crc32c, equals, is_missing,
     little_endian, missing, part, prefetch, put_little_endian, put_span, rest, span_of,
     written_since,
 )
@@ -504,25 +504,9 @@ cdef bint are_all_tiled(
 
 # ----- padding; a kernel of its own would slow down every start
 
-def pad_rows(bytes padding not None, rows):
-    """Python: ``padding.pad_rows``."""
-    return [(padded(padding, key), value) for key, value in rows]
-
-
 def unpad_rows(bytes padding not None, list rows not None):
     """Python: ``padding.unpad_rows``."""
     return [(unpadded(span_of(padding), stored), value) for stored, value in rows]
-
-
-cdef inline object padded(bytes padding, key):
-    cdef Writer writer
-    if type(key) is not bytes:
-        return padding + key
-    stored = blank(len(padding) + len(<bytes>key), &writer)
-    put_span(&writer, span_of(padding))
-    put_span(&writer, span_of(key))
-    finish(&writer)
-    return stored
 
 
 cdef inline bytes unpadded(Span padding, bytes stored):

@@ -12,11 +12,11 @@ from operator import itemgetter
 import lmdb
 
 from revstore.interfaces.backend import VALUE_BYTES_MAX, KeyspaceBatch, Pair, SortedRows
-from revstore.interfaces.backend_tools import paced, survey
+from revstore.interfaces.backend_tools import paced, prefixed, survey
 from revstore.interfaces.plugin_tools import chunks, native, pause_if_due
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import SHORT_BYTES_MAX, Keyspace
-from revstore_lmdb.padding import pad, pad_range, pad_rows
+from revstore_lmdb.padding import pad, pad_range
 
 DELETE_ROWS_MAX = 1000
 DELETE_BYTES_MAX = 4 * 1024 * 1024
@@ -44,8 +44,8 @@ def commit(
                 if hi is None or lo < hi:
                     _delete_range(txn, space, *pad_range(space.padding, lo, hi))
             _delete_keys(txn, space, changes.deletes)
-            if changes.puts:
-                _put_all(txn, space, changes)
+            if puts := changes.read_puts():
+                _put_all(txn, space, puts)
         started_at = native.perf_counter()
     return native.perf_counter() - started_at
 
@@ -96,9 +96,8 @@ def _delete_keys(
 
 
 def _put_all(
-    txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
+    txn: lmdb.Transaction[bytes], space: Keyspace, puts: Sequence[Pair]
 ) -> None:
-    puts = changes.puts
     padding = space.padding
     if not is_appendable(puts):
         puts = _put_special_keys(txn, space, puts)
@@ -111,14 +110,14 @@ def _put_all(
         consumed = 0
         for start, stop, append in ((0, split, False), (split, len(puts), True)):
             for part in chunks(puts, start, stop):
-                rows = pad_rows(padding, part)
+                rows = prefixed(padding, part)
                 consumed += cursor.putmulti(rows, append=append)[0]
     if consumed != len(puts):
         raise lmdb.Error(f"only {consumed} of {len(puts)} rows were written")
 
 
 def _put_special_keys(
-    txn: lmdb.Transaction[bytes], space: Keyspace, puts: list[Pair]
+    txn: lmdb.Transaction[bytes], space: Keyspace, puts: Sequence[Pair]
 ) -> list[Pair]:
     """Write the empty and long keys; return the remaining pairs, sorted.
 

@@ -195,7 +195,7 @@ class RocksdbBackend(Backend):
             self._check_usable()
             check_batch(batch, durability, self._prefixes, self.capabilities)
             changes = batch.keyspaces.values()
-            self._prepare(survey(part.puts).size_bytes for part in changes)
+            self._prepare(survey(part.read_puts()).size_bytes for part in changes)
             # During a stall, an ingestion would wait indefinitely.
             if should_ingest(batch) and not backlog.is_behind(self._db):
                 self._ingest(batch)

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 import rocksdict
 
 from revstore.interfaces.backend import KeyspaceBatch, SortedRows, WriteBatch
-from revstore.interfaces.backend_tools import paced
-from revstore.interfaces.plugin_tools import pause_if_due
+from revstore.interfaces.backend_tools import paced, prefixed, survey
+from revstore.interfaces.plugin_tools import chunks, pause_if_due
 from revstore_rocksdb import deleted_runs
 from revstore_rocksdb.engine import read_property
 
@@ -76,10 +76,13 @@ class Translator:
         for row in paced(rows):
             prepared.delete(row)
         put = prepared.put
-        for key, value in paced(changes.puts):
-            put(prefix + key, value)
-        if changes.puts:
-            self._note_put(prefix + min(paced(changes.puts))[0])
+        puts = changes.read_puts()
+        for part in chunks(puts):
+            for row, value in prefixed(prefix, part):
+                put(row, value)
+        if puts:
+            lowest = puts[0] if survey(puts).is_ascending else min(paced(puts))
+            self._note_put(prefix + lowest[0])
 
     def _add_runs(
         self, prepared: rocksdict.WriteBatch, prefix: bytes, rows: list[bytes]

@@ -29,7 +29,7 @@ def should_ingest(batch: WriteBatch) -> bool:
     # rocksdict cannot add range deletions to a table file.
     if any(part.delete_ranges for part in parts):
         return False
-    return sum(len(part.puts) + len(part.deletes) for part in parts) >= ROWS_MIN
+    return sum(len(part.read_puts()) + len(part.deletes) for part in parts) >= ROWS_MIN
 
 
 def sorted_rows(batch: WriteBatch, prefixes: dict[str, bytes]) -> Iterator[Row]:
@@ -37,7 +37,7 @@ def sorted_rows(batch: WriteBatch, prefixes: dict[str, bytes]) -> Iterator[Row]:
     for name in sorted(batch.keyspaces, key=prefixes.__getitem__):
         changes, prefix = batch.keyspaces[name], prefixes[name]
         rows: dict[bytes, bytes | None] = dict.fromkeys(paced(changes.deletes))
-        rows.update(paced(changes.puts))
+        rows.update(paced(changes.read_puts()))
         for key in paced(sorted(rows)):
             yield prefix + key, rows.pop(key)
 

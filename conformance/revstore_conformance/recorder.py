@@ -11,7 +11,7 @@ from functools import wraps
 from reprlib import Repr
 from typing import Any, TypeVar
 
-from revstore.interfaces.backend import WriteBatch
+from revstore.interfaces.backend import KeyspaceBatch, WriteBatch
 
 T = TypeVar("T")
 
@@ -89,7 +89,7 @@ def format_value(value: object) -> str:
         parts = [
             f"{name}: {action} {_repr.repr(changes)}"
             for name, keyspace in value.keyspaces.items()
-            for action in keyspace.__slots__
+            for action in KeyspaceBatch.__slots__
             if (changes := getattr(keyspace, action))
         ]
         return "; ".join(parts) or "empty batch"

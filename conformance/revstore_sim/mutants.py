@@ -319,7 +319,7 @@ def applied_index_first() -> Sequence[Patch]:
 
     def run(self: FlushJob) -> None:
         try:
-            data = self._batch()
+            data, _ = self._batch()
             state = type(data)()
             state.keyspaces[META] = data.keyspaces.pop(META)
             self._backend.write(state, Durability.ORDERED)

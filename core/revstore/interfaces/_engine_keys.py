@@ -13,9 +13,9 @@ import sys
 from collections.abc import Sequence
 from hashlib import sha256
 
-from revstore.common.gil import paced
+from revstore.common.gil import chunks, paced
 from revstore.interfaces.backend import KeyspaceBatch, Pair
-from revstore.interfaces.backend_tools import survey
+from revstore.interfaces.backend_tools import prefixed, survey
 
 KEY_LIMIT_MIN = 128
 
@@ -55,10 +55,12 @@ class KeyLayout:
         stored = KeyspaceBatch()
         stored.deletes = self.stored_keys(changes.deletes)
         prefix = self.prefix
-        if len(prefix) + survey(changes.puts).key_bytes_max <= self.head_bytes:
-            stored.puts = [(prefix + k, v) for k, v in paced(changes.puts)]
+        puts = changes.read_puts()
+        if len(prefix) + survey(puts).key_bytes_max <= self.head_bytes:
+            for part in chunks(puts):
+                stored.puts += prefixed(prefix, part)
         else:
-            stored.puts = [self._pack(prefix + k, v) for k, v in paced(changes.puts)]
+            stored.puts = [self._pack(prefix + k, v) for k, v in paced(puts)]
         return stored
 
     def stored_keys(self, keys: Sequence[bytes]) -> list[bytes]:

@@ -172,6 +172,10 @@ class KeyspaceBatch:
         self.deletes: list[bytes] = []
         self.delete_ranges: list[tuple[bytes, bytes | None]] = []
 
+    def read_puts(self) -> Sequence[Pair]:
+        """Return ``puts`` for reading only, perhaps without building the whole list."""
+        return self.puts
+
 
 class WriteBatch:
     """Changes to several keyspaces that take effect together."""

@@ -46,7 +46,7 @@ class LayeredBackend(Backend):
         encoded = WriteBatch()
         for name, changes in batch.keyspaces.items():
             part = encoded.keyspace(name)
-            part.puts = _encode(self.layer, name, changes.puts)
+            part.puts = _encode(self.layer, name, changes.read_puts())
             part.deletes = changes.deletes
             part.delete_ranges = changes.delete_ranges
         self._engine.write(encoded, durability)

@@ -150,7 +150,7 @@ def compare_damaged(engine, rng, stored, reads, intact):
     # A forged row has a valid checksum, and so reaches the parsers.
     if is_forged := rng.random() < 0.5:
         forged = flip(rng, value)[: rng.choice((-4, -4, rng.randrange(9)))]
-        damaged = seal(name, [(key, forged)], has_suffix=True)[1][0][1]
+        damaged = seal(name, [(key, forged)], has_suffix=True).rows[0][1]
     set_row(engine, name, key, damaged)
     one_batch = reads[4]
     for read, right in zip(reads, intact, strict=True):

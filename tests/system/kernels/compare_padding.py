@@ -1,9 +1,9 @@
-"""The kernel pads and unpads keys as Python does, also if their padding is damaged."""
+"""The kernel unpads keys as Python does, also if their padding is damaged."""
 
 import random
 
 from revstore.common.kernels import suspended
-from revstore_lmdb.padding import PADDING, pad_rows, unpad_rows
+from revstore_lmdb.padding import PADDING, unpad_rows
 
 LONG_CASES = 200_000
 ROWS = 500
@@ -14,10 +14,8 @@ def compare(seed):
     sizes = rng.choices((*range(14), 511), k=ROWS)
     keys = [bytes(rng.choices(PADDING * 3 + b"\0\xff", k=size)) for size in sizes]
     rows = [(key, rng.randbytes(2)) for key in keys]
-    calls = [(pad_rows, [*rows, (bytearray(b"k"), b"")]), (unpad_rows, rows)]
     for padding in (PADDING, b""):
-        for function, items in calls:
-            with suspended():
-                expected = function(padding, items)
-            assert function(padding, items) == expected
+        with suspended():
+            expected = unpad_rows(padding, rows)
+        assert unpad_rows(padding, rows) == expected
     return ROWS

@@ -20,7 +20,7 @@ from revstore_member.state.migrations.old_rows import (
 )
 from revstore_member.state.migrations.progress import ProgressLog
 from revstore_member.state.mvcc.checks.checked_view import CheckedView
-from revstore_member.state.mvcc.checks.checksums import Ledger, seal, size_of_values
+from revstore_member.state.mvcc.checks.checksums import Ledger, seal
 from revstore_member.state.mvcc.rows.meta_row import (
     FORMAT,
     STATE_KEY,
@@ -69,10 +69,10 @@ def _next_batch(view: CheckedView) -> tuple[WriteBatch, int, bool]:
     while starts and rows < BATCH_ROWS and size < BATCH_BYTES:
         name = next(iter(starts))
         for pairs in view.scan(name, starts[name], None, chunk=_CHUNK):
-            sums, sealed = seal(name, pairs, has_suffix=old.sealed)
+            sealed, sums, added_bytes = seal(name, pairs, has_suffix=old.sealed)
             tallies[name] = tallies.get(name, old.tally(name)).plus(sums)
             if name in value_bytes:
-                value_bytes[name] += size_of_values(pairs)
+                value_bytes[name] += added_bytes
             starts[name] = pairs[-1][0] + b"\0"
             chunk_bytes = _size(pairs)
             if old.sealed:

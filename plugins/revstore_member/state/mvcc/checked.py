@@ -11,8 +11,9 @@ Invariants:
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import suppress
 from itertools import filterfalse
 from operator import itemgetter
@@ -30,10 +31,10 @@ from revstore.interfaces.backend import (
     BackendStats,
     Durability,
     KeyspaceBatch,
-    Pair,
     SortedRows,
     WriteBatch,
 )
+from revstore.interfaces.backend_tools import ColumnBatch, PutColumns
 from revstore_member.state.mvcc.bulk.batches import find_checksums
 from revstore_member.state.mvcc.checks.checked_view import (
     CheckedView,
@@ -42,10 +43,9 @@ from revstore_member.state.mvcc.checks.checked_view import (
 )
 from revstore_member.state.mvcc.checks.checksums import (
     EMPTY,
-    SIZED_KEYSPACES,
+    FLUSH,
     Ledger,
     Tally,
-    checksums,
     seal,
     size_of_values,
 )
@@ -79,19 +79,12 @@ class Delta:
         self.cleared = False
         """True if all rows are removed first."""
         self.added_keys: list[bytes] = []
-        self.added: list[int] = []
+        self.added = array("I")
         """The checksums of ``added_keys``."""
         self.removed_keys: list[bytes] = []
-        self.removed: list[int] = []
+        self.removed = array("I")
         self.value_bytes = 0
-        """The growth of the values' size; only known for ``SIZED_KEYSPACES``."""
-
-    def created_or_deleted(self) -> Iterator[Sequence[bytes]]:
-        """Yield, in chunks, the keys that are not simply overwritten."""
-        removed = dict.fromkeys(paced(self.removed_keys), False)
-        for part in chunks(self.added_keys):
-            yield [key for key in part if removed.pop(key, True)]
-        yield from chunks(list(removed))
+        """The growth of the values' size."""
 
 
 class Follower(Protocol):
@@ -241,7 +234,7 @@ class CheckedBackend(Backend):
                     stored = part.pairs()
                     delta = Delta()
                     delta.added_keys += map(_get_key, stored)
-                    delta.added += ledger.stored_checksums(part.keyspace, stored)
+                    delta.added.extend(ledger.stored_checksums(part.keyspace, stored))
                     follower.on_write(part.keyspace, delta)
 
     def _commit(self, staged: _Staged, durability: Durability) -> None:
@@ -250,8 +243,8 @@ class CheckedBackend(Backend):
             state = replace(staged.state, format=FORMAT, ledger=ledger)
             staged.batch.put(META, STATE_KEY, encode_state(state))
         keys, stored_keys = staged.deltas.get(CURRENT), ledger.tally(CURRENT).rows
-        if keys is not None and ledger.sealed:
-            for part in keys.created_or_deleted():
+        if ledger.sealed:
+            for part in chunks(staged.created_or_deleted):
                 self._key_filter.add(part, stored_keys)
         try:
             self.engine.write(staged.batch, durability)
@@ -320,6 +313,8 @@ class _Staged:
         self._view = view
         self.batch = WriteBatch()
         self.deltas: dict[str, Delta] = {}
+        self.created_or_deleted: list[bytes] = []
+        """The keys of CURRENT that are not simply overwritten."""
         self.state: StoreState | None = None
         self._parked_rows = view.ledger.parked_rows
 
@@ -347,32 +342,25 @@ class _Staged:
         self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
     ) -> None:
         """Stage a keyspace's changes. Puts must be sorted, unique and not deleted."""
-        staged, puts = self.batch.keyspace(name), changes.puts
-        staged.deletes, staged.delete_ranges = changes.deletes, changes.delete_ranges
+        puts = PutColumns.of(changes.read_puts())
         delta = self.deltas[name] = Delta()
-        if _EVERYTHING in changes.delete_ranges:
-            delta.cleared = True
-        elif puts or changes.deletes:
-            # History is appended, and keys after the last row need no lookup.
-            end = self._end(name, changes)
-            for part in chunks(
-                puts, 0, bisect_left(puts, end, key=_get_key), _REMOVE_ROWS
-            ):
-                self._remove(name, list(map(_get_key, part)), known)
-            # Compaction may delete a row twice.
-            deletes = list(dict.fromkeys(paced(changes.deletes)))
-            for keys in chunks(deletes, size=_REMOVE_ROWS):
-                self._remove(name, list(filter(end.__gt__, keys)), known)
-        sums, sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
-        delta.added_keys += map(_get_key, paced(puts))
-        delta.added += sums
-        if name in SIZED_KEYSPACES:
-            delta.value_bytes += size_of_values(puts)
-        staged.puts += sealed
+        delta.cleared = _EVERYTHING in changes.delete_ranges
+        if delta.cleared or not (puts or changes.deletes):
+            created_or_deleted = puts.keys
+        else:
+            created_or_deleted = self._remove_old(name, puts, changes.deletes, known)
+        if name == CURRENT:
+            self.created_or_deleted = created_or_deleted
+        sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
+        delta.added_keys += puts.keys
+        delta.added += sealed.checksums
+        delta.value_bytes += sealed.value_bytes
+        staged = self.batch.keyspaces[name] = ColumnBatch(sealed.rows)
+        staged.deletes, staged.delete_ranges = changes.deletes, changes.delete_ranges
 
     def normalize(self, name: str, changes: KeyspaceBatch) -> KeyspaceBatch:
         """Return equivalent changes that ``add`` accepts."""
-        normal, puts = KeyspaceBatch(), dict(paced(changes.puts))
+        normal, puts = KeyspaceBatch(), dict(paced(changes.read_puts()))
         deletes = list(changes.deletes)
         if _EVERYTHING in changes.delete_ranges:
             normal.delete_ranges = [_EVERYTHING]
@@ -402,16 +390,37 @@ class _Staged:
             # A crash may have ended an attempt to copy them. Stubs replace those copies.
             self._remove(REPLACED, list(filter(end.__gt__, row_keys)), {})
             delta.added_keys += row_keys
-            delta.added += sums
+            delta.added.extend(sums)
             delta.value_bytes += size_of_values(rows)
         self._parked_rows += len(revisions)
 
-    def _end(self, name: str, changes: KeyspaceBatch) -> bytes:
+    def _remove_old(
+        self,
+        name: str,
+        puts: PutColumns,
+        deletes: list[bytes],
+        known: Mapping[bytes, bytes | None],
+    ) -> list[bytes]:
+        """Remove the rows that changes replace; return the keys that come or go."""
+        # History is appended, and keys after the last row need no lookup.
+        end = self._end(name, puts.keys, deletes)
+        appended_from = bisect_left(puts.keys, end)
+        created_or_deleted = puts.keys[appended_from:]
+        for keys in chunks(puts.keys, 0, appended_from, _REMOVE_ROWS):
+            stored = self._remove(name, keys, known)
+            if len(stored) < len(keys):
+                created_or_deleted += filterfalse(set(stored).__contains__, keys)
+        # Compaction may delete a row twice.
+        for keys in chunks(list(dict.fromkeys(paced(deletes))), size=_REMOVE_ROWS):
+            keys = list(filter(end.__gt__, keys))
+            created_or_deleted += self._remove(name, keys, known)
+        return created_or_deleted
+
+    def _end(self, name: str, put_keys: list[bytes], deletes: list[bytes]) -> bytes:
         """Return a key from which on the changes meet no stored row."""
         if name == CURRENT and self._view.parked is not None:
             # The search for the last live row might pass over all parked ones.
-            last_put = changes.puts[-1][0] if changes.puts else b""
-            return max([last_put, *changes.deletes]) + b"\0"
+            return max([*put_keys[-1:], *deletes]) + b"\0"
         return self._stored_end(name)
 
     def _stored_end(self, name: str) -> bytes:
@@ -421,25 +430,52 @@ class _Staged:
         return b""
 
     def _remove(
-        self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
-    ) -> None:
-        """Take the stored rows with these keys out of the tally."""
-        old: list[Pair] = []
-        if known:
-            old = [(key, row) for key in keys if (row := known.get(key)) is not None]
-            keys = list(filterfalse(known.__contains__, keys))
-        stored_keys, stored_checksums, size = find_checksums(self._view, name, keys)
+        self, name: str, keys: Sequence[bytes], known: Mapping[bytes, bytes | None]
+    ) -> list[bytes]:
+        """Take the stored rows with these keys out of the tally; return their keys."""
         delta = self.deltas[name]
-        delta.removed_keys += [*map(_get_key, old), *stored_keys]
-        delta.removed += checksums(name, old) + stored_checksums
-        delta.value_bytes -= size_of_values(old) + size
+        found: list[bytes] = []
+        if known:
+            found, rows, keys = _split_known(keys, known)
+            old = seal(name, PutColumns(found, rows), has_suffix=False)
+            delta.removed += old.checksums
+            delta.value_bytes -= old.value_bytes
+        stored_keys, stored_checksums, size = find_checksums(self._view, name, keys)
+        found = [*found, *stored_keys]
+        delta.removed_keys += found
+        delta.removed.extend(stored_checksums)
+        delta.value_bytes -= size
+        return found
 
     def free(self) -> None:
         """Free a large batch in chunks, because requests wait for the GIL."""
-        parts = self.batch.keyspaces.values()
-        if sum(len(part.puts) for part in parts) > _FREE_INLINE_MAX:
+        # Columns belong to the caller. Parking and some engines turn them into lists.
+        every = (part.read_puts() for part in self.batch.keyspaces.values())
+        lists = [puts for puts in every if isinstance(puts, list)]
+        if sum(map(len, lists)) > _FREE_INLINE_MAX:
             # Clear copies, since the engine may have kept the batch.
-            puts = [list(paced(part.puts)) for part in parts]
-            del parts, self.batch
-            for _ in clear(*puts):
+            lists = [list(paced(puts)) for puts in lists]
+            del self.batch
+            for _ in clear(*lists):
                 pause_if_due()
+
+
+def _split_known(
+    keys: Sequence[bytes], known: Mapping[bytes, bytes | None]
+) -> tuple[list[bytes], list[bytes], list[bytes]]:
+    """Return the keys that are known to have a row, those rows, and the unknown keys.
+
+    Kernel: ``flush_kernel.split_known`` (tests/system/kernels/compare_flush.py).
+    """
+    if FLUSH.code is not None:
+        return FLUSH.code.split_known(keys, known)
+    found: list[bytes] = []
+    rows: list[bytes] = []
+    unknown: list[bytes] = []
+    for key in keys:
+        if (row := known.get(key)) is not None:
+            found.append(key)
+            rows.append(row)
+        elif key not in known:
+            unknown.append(key)
+    return found, rows, unknown

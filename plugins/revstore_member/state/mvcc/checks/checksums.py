@@ -8,6 +8,7 @@ verifies any number of concatenated rows.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Sequence
 from functools import cache
 from operator import add, itemgetter
@@ -20,6 +21,7 @@ from google_crc32c import extend
 from revstore.common.gil import paced
 from revstore.common.kernels import Kernel
 from revstore.interfaces.backend import Pair
+from revstore.interfaces.backend_tools import PutColumns
 from revstore_member.state.mvcc.tables import CURRENT, META, REPLACED
 
 if TYPE_CHECKING:
@@ -51,6 +53,14 @@ class Tally(NamedTuple):
 
 
 EMPTY = Tally()
+
+
+class Sealed(NamedTuple):
+    """Rows as the engine stores them, and what they add to the ledger."""
+
+    rows: PutColumns
+    checksums: array[int]
+    value_bytes: int
 
 
 class Ledger(msgspec.Struct, frozen=True, kw_only=True):
@@ -130,21 +140,24 @@ def size_of_values(pairs: Sequence[Pair]) -> int:
 
 def checksums(keyspace: str, pairs: Sequence[Pair]) -> list[int]:
     """Compute the checksums of unsealed rows."""
-    return seal(keyspace, pairs, has_suffix=False)[0]
+    return seal(keyspace, pairs, has_suffix=False).checksums.tolist() if pairs else []
 
 
-def seal(
-    keyspace: str, pairs: Sequence[Pair], has_suffix: bool
-) -> tuple[list[int], Sequence[Pair]]:
-    """Return the rows' checksums, and the rows, with the checksums if ``has_suffix``.
+def seal(keyspace: str, pairs: Sequence[Pair], has_suffix: bool) -> Sealed:
+    """Compute the checksums of unsealed rows, which end in them if ``has_suffix``.
 
     Kernel: ``flush_kernel.seal`` (tests/system/kernels/compare_flush.py).
     """
+    rows = PutColumns.of(pairs)
+    keys, values = rows.keys, rows.values
     seed, mask = seed_of(keyspace), mask_of(keyspace)
     if FLUSH.code is not None:
-        return FLUSH.code.seal(pairs, seed, mask, has_suffix)
-    sums = [extend(seed, key + value) ^ mask for key, value in paced(pairs)]
-    if not has_suffix:
-        return sums, pairs
-    values = map(add, map(itemgetter(1), paced(pairs)), map(encode_checksum, sums))
-    return sums, list(zip(map(itemgetter(0), pairs), values, strict=True))
+        packed, value_bytes, survey = FLUSH.code.seal(keys, values, seed, mask)
+        sums = array("I", packed)
+    else:
+        joined = map(add, paced(keys), values)
+        sums = array("I", [extend(seed, row) ^ mask for row in joined])
+        value_bytes = sum(map(len, paced(values)))
+        survey = None
+    stored = PutColumns(keys, values, sums if has_suffix else None, survey)
+    return Sealed(stored, sums, value_bytes)

@@ -10,6 +10,8 @@ Invariants:
 4. Requests wait while this thread holds the GIL, so large lists are processed, sorted
    and freed in chunks (``common.gil``).
 5. Deleted rows are copied to REPLACED only if the disk has room (``rows.parked``).
+6. Puts stay in columns until the engine reads them, so no step builds an object for each
+   row. Only parking needs the pairs.
 """
 
 from __future__ import annotations
@@ -17,13 +19,14 @@ from __future__ import annotations
 from bisect import bisect
 from collections.abc import Mapping
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from revstore.common.gil import paced, pause_if_due
 from revstore.common.native import perf_counter
 from revstore.common.steps import clear
 from revstore.errors import CorruptionError, StorageError, UsageError
 from revstore.interfaces.backend import Durability, KeyspaceBatch, Pair, WriteBatch
+from revstore.interfaces.backend_tools import ColumnBatch, PutColumns
 from revstore.types import Event
 from revstore_member.state.mvcc.checked import CheckedBackend, Previous
 from revstore_member.state.mvcc.checks.checksums import FLUSH
@@ -55,6 +58,19 @@ _SORT_CHUNK_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
 
 _get_key = itemgetter(0)
+
+
+class _History(NamedTuple):
+    """What a flush derives from its events."""
+
+    changes: PutColumns
+    replaced: PutColumns
+    """The sorted rows of CHANGES and REPLACED."""
+    version_keys: dict[bytes, bytes | None]
+    """The new keys of VERSIONS. Each has None, because it replaces no row."""
+    stored: dict[bytes, bytes | None]
+    """The ``prev`` of each key's first event, which replaced its row in CURRENT."""
+    deletions: int
 
 
 class FlushJob:
@@ -96,17 +112,16 @@ class FlushJob:
         try:
             parked = self._choose_parked()
             self._prewrite_replaced(parked)
-            batch = self._batch()
+            batch, previous = self._batch()
             _drop_copies(batch.keyspace(REPLACED), parked)
             started = perf_counter()
-            self._backend.write(batch, self.durability, self._previous(batch), parked)
+            self._backend.write(batch, self.durability, previous, parked)
             self.write_s = perf_counter() - started
             self._read_key_sums()
             if len(self.overlay.events) > FREE_INLINE_MAX:
-                # Invariant 4. Clear copies, since the backend may have kept the batch.
-                puts = [list(paced(part.puts)) for part in batch.keyspaces.values()]
-                del batch
-                for _ in clear(*puts):
+                copies = _copy_puts(batch)  # Invariant 4.
+                del batch, previous
+                for _ in clear(*copies):
                     pause_if_due()
         except CorruptionError as exc:
             self.error = exc
@@ -123,42 +138,25 @@ class FlushJob:
             with self._backend.snapshot() as view:
                 sums.read(view, later)
 
-    def _batch(self) -> WriteBatch:
+    def _batch(self) -> tuple[WriteBatch, Previous]:
+        """Return the batch, and the rows that it replaces, as far as they are known."""
         overlay = self.overlay
+        events = overlay.events
+        history = _history(events, overlay.preds, overlay.indexed)
+        self.puts = len(events) - history.deletions
+        _, version_keys = _sort(history.version_keys)
         batch = WriteBatch()
         for name, row_keys in overlay.compacted.items():
             batch.keyspace(name).deletes = row_keys
-        self._add_changes(batch)
+        _add(batch, CHANGES, history.changes, [])
+        _add(batch, REPLACED, history.replaced, [])
+        _add(batch, VERSIONS, PutColumns(version_keys, [b""] * len(version_keys)), [])
         for name, rows in ((CURRENT, overlay.records), *overlay.system.items()):
-            _add_sorted(batch.keyspace(name), rows)
+            _add(batch, name, *_sort(rows))
         batch.put(META, STATE_KEY, encode_state(self.state))
-        return batch
-
-    def _previous(self, batch: WriteBatch) -> Previous:
-        """Return the stored rows that the batch replaces, as far as they are known."""
-        events = self.overlay.events
-        # A key's first event replaced its stored row.
-        current = {event.key: event.prev for event in paced(events[::-1])}
-        for position in paced(self.overlay.without_prev):
-            current.pop(events[position].key, None)
-        versions = dict.fromkeys(map(_get_key, paced(batch.keyspace(VERSIONS).puts)))
-        return {CURRENT: current, VERSIONS: versions}
-
-    def _add_changes(self, batch: WriteBatch) -> None:
-        """Add the CHANGES, REPLACED and VERSIONS rows."""
-        overlay = self.overlay
-        history = _history if FLUSH.code is None else FLUSH.code.history
-        changes, replaced, deletions = history(
-            overlay.events, overlay.preds, overlay.indexed
-        )
-        batch.keyspace(CHANGES).puts = changes
-        batch.keyspace(REPLACED).puts = replaced
-        self.puts = len(changes) - len(deletions)
-        indexed = [*map(overlay.events.__getitem__, overlay.indexed), *deletions]
-        versions: dict[bytes, bytes | None] = {
-            version_key(event.key, event.revision): b"" for event in paced(indexed)
-        }
-        _add_sorted(batch.keyspace(VERSIONS), versions)
+        for position in paced(overlay.without_prev):
+            history.stored.pop(events[position].key, None)
+        return batch, {CURRENT: history.stored, VERSIONS: history.version_keys}
 
     # ----- deletions
 
@@ -192,16 +190,38 @@ def _drop_copies(replaced: KeyspaceBatch, parked: Mapping[bytes, int]) -> None:
         replaced.puts = [row for row in paced(replaced.puts) if row[0] not in row_keys]
 
 
-def _history(
-    events: list[Event], preds: list[bytes], indexed: list[int]
-) -> tuple[list[Pair], list[Pair], list[Event]]:
-    """Return the sorted rows of CHANGES and REPLACED, and the deletions' events.
+def _copy_puts(batch: WriteBatch) -> list[list[Any]]:
+    """Return new lists with the objects of a batch's puts, to be cleared in steps.
+
+    The batch's own lists must stay as they are, since the backend may have kept them.
+    """
+    copies: list[list[Any]] = []
+    for changes in batch.keyspaces.values():
+        puts = changes.read_puts()
+        columns = (puts.keys, puts.values) if isinstance(puts, PutColumns) else (puts,)
+        copies += [list(paced(column)) for column in columns]
+    return copies
+
+
+def _add(batch: WriteBatch, name: str, puts: PutColumns, deletes: list[bytes]) -> None:
+    """Give a keyspace its puts, and more deletes."""
+    changes = ColumnBatch(puts)
+    changes.deletes = batch.keyspace(name).deletes + deletes
+    batch.keyspaces[name] = changes
+
+
+def _history(events: list[Event], preds: list[bytes], indexed: list[int]) -> _History:
+    """Derive the history's rows in one pass over the events.
 
     Kernel: ``flush_kernel.history`` (tests/system/kernels/compare_flush.py).
     """
+    if FLUSH.code is not None:
+        return _History(*FLUSH.code.history(events, preds, indexed))
     changes: list[Pair] = []
     replaced: list[Pair] = []
-    deletions: list[Event] = []
+    versions: dict[bytes, bytes | None] = {}
+    stored: dict[bytes, bytes | None] = {}
+    deletions = 0
     is_indexed = set(indexed)
     is_sorted, row_key, was_deleted = True, b"", False
     for event, pred in zip(paced(events), preds, strict=True):
@@ -210,12 +230,15 @@ def _history(
         if event.sub and (row_key < last or (was_deleted and not event.deleted)):
             is_sorted = False
         was_deleted = event.deleted
+        stored.setdefault(event.key, event.prev)
+        if event.deleted or len(changes) in is_indexed:
+            versions[version_key(event.key, event.revision)] = None
         if event.prev is not None:
             replaced.append((row_key, event.prev))
         if event.deleted:
             key = deletion_key(event.revision, event.sub)
             changes.append((key, deletion_value(pred, event.key)))
-            deletions.append(event)
+            deletions += 1
         elif event.prev is None and not event.sub:
             changes.append((row_key, FIRST_PUT))
         else:
@@ -224,30 +247,34 @@ def _history(
     if not is_sorted:
         changes.sort(key=_get_key)
         replaced.sort(key=_get_key)
-    return changes, replaced, deletions
+    columns = PutColumns.of(changes), PutColumns.of(replaced)
+    return _History(*columns, versions, stored, deletions)
 
 
-def _add_sorted(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
-    """Add rows in key order, without holding the GIL for long; None deletes a row.
+def _sort(rows: Mapping[bytes, bytes | None]) -> tuple[PutColumns, list[bytes]]:
+    """Return the rows that have a value, and the keys of the others, in key order.
+
+    This never holds the GIL for long.
 
     Kernel: ``flush_kernel.split_sorted`` (tests/system/kernels/compare_flush.py).
     """
     if FLUSH.code is not None:
-        puts, deletes = FLUSH.code.split_sorted(rows.items())
-        keyspace.puts += puts
-        keyspace.deletes += deletes
-        return
+        return FLUSH.code.split_sorted(rows)
     keys = list(rows)
     boundaries = sorted(keys[_SORT_CHUNK_KEYS::_SORT_CHUNK_KEYS])
     parts: list[list[bytes]] = [[] for _ in range(len(boundaries) + 1)]
     for key in paced(keys):
         parts[bisect(boundaries, key)].append(key)
+    put_keys: list[bytes] = []
+    values: list[bytes] = []
+    deletes: list[bytes] = []
     for part in parts:
         if len(parts) > 1:
             pause_if_due()
-        part.sort()
-        pairs: list[tuple[bytes, Any]] = [(key, rows[key]) for key in part]
-        puts = [pair for pair in pairs if pair[1] is not None]
-        keyspace.puts += puts
-        if len(puts) < len(pairs):
-            keyspace.deletes += [key for key, value in pairs if value is None]
+        for key in sorted(part):
+            if (value := rows[key]) is None:
+                deletes.append(key)
+            else:
+                put_keys.append(key)
+                values.append(value)
+    return PutColumns(put_keys, values), deletes

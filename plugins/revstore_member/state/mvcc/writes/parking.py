@@ -46,7 +46,7 @@ def park(
         for (row_key, _), checksum in zip(moved, sums, strict=True):
             stubs.append((row_key, encode_checksum(checksum) if is_sealed else b""))
         plain = [(key, Mark(revisions[key], len(row)).encode()) for key, row in pairs]
-        marks += seal(PARKED, plain, has_suffix=is_sealed)[1]
+        marks += seal(PARKED, plain, has_suffix=is_sealed).rows
         yield moved, sums
     stubs.sort(key=_get_key)
     marks.sort(key=_get_key)
