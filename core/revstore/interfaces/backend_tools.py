@@ -78,7 +78,8 @@ class PutColumns(Sequence[Pair]):
     copies them, while they are in the processor's cache. The lists must not change.
     """
 
-    __slots__ = ("_survey", "keys", "suffixes", "values")
+    # ``dict`` would take an object with the attribute ``keys`` for a mapping.
+    __slots__ = ("_survey", "key_list", "suffixes", "value_list")
 
     def __init__(
         self,
@@ -88,8 +89,8 @@ class PutColumns(Sequence[Pair]):
         known: Survey | None = None,
     ) -> None:
         """``known`` is the survey of the keys and values, if the caller has it."""
-        self.keys = keys
-        self.values = values
+        self.key_list = keys
+        self.value_list = values
         self.suffixes = suffixes
         """Numbers that follow the values, as four bytes each, lowest first."""
         self._survey = known
@@ -103,7 +104,7 @@ class PutColumns(Sequence[Pair]):
         return cls(keys, [value for _, value in paced(pairs)])
 
     def __len__(self) -> int:
-        return len(self.keys)
+        return len(self.key_list)
 
     @overload
     def __getitem__(self, index: int) -> Pair: ...
@@ -113,9 +114,9 @@ class PutColumns(Sequence[Pair]):
         suffixes = self.suffixes
         if isinstance(index, slice):
             part = None if suffixes is None else suffixes[index]
-            return PutColumns(self.keys[index], self.values[index], part)
+            return PutColumns(self.key_list[index], self.value_list[index], part)
         suffix = b"" if suffixes is None else _SUFFIX.pack(suffixes[index])
-        return self.keys[index], self.values[index] + suffix
+        return self.key_list[index], self.value_list[index] + suffix
 
     def __iter__(self) -> Iterator[Pair]:
         return paced(self) if len(self) > CHUNK_ITEMS else iter(self.pairs(b""))
@@ -127,9 +128,9 @@ class PutColumns(Sequence[Pair]):
         """
         if _SURVEY.code is not None:
             join = _SURVEY.code.join_columns
-            return join(prefix, self.keys, self.values, self.suffixes)
-        keys = [prefix + key for key in self.keys] if prefix else self.keys
-        values: Iterable[bytes] = self.values
+            return join(prefix, self.key_list, self.value_list, self.suffixes)
+        keys = [prefix + key for key in self.key_list] if prefix else self.key_list
+        values: Iterable[bytes] = self.value_list
         if self.suffixes is not None:
             values = map(add, values, map(_SUFFIX.pack, self.suffixes))
         return list(zip(keys, values, strict=True))
@@ -137,11 +138,13 @@ class PutColumns(Sequence[Pair]):
     def survey(self) -> Survey:
         """Measure the puts, with their suffixes. Only the first call visits them."""
         if self._survey is None:
-            self._survey = _measure(zip(paced(self.keys), self.values, strict=True))
+            self._survey = _measure(
+                zip(paced(self.key_list), self.value_list, strict=True)
+            )
         if not self.suffixes:
             return self._survey
         key_bytes_max, value_bytes_max, size_bytes, is_ascending = self._survey
-        size_bytes += _SUFFIX.size * len(self.keys)
+        size_bytes += _SUFFIX.size * len(self.key_list)
         value_bytes_max += _SUFFIX.size
         return Survey(key_bytes_max, value_bytes_max, size_bytes, is_ascending)
 

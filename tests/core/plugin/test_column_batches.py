@@ -30,6 +30,7 @@ def test_columns_read_like_their_list():
     """Indexes, slices, iteration and the survey all include the suffixes."""
     columns = make_changes().read_puts()
     assert list(columns) == PAIRS
+    assert dict(columns) == dict(PAIRS)
     assert (columns[0], columns[-1]) == (PAIRS[0], PAIRS[-1])
     assert list(columns[250:520]) == PAIRS[250:520]
     assert survey(columns) == survey(PAIRS)

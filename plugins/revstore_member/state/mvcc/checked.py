@@ -346,13 +346,13 @@ class _Staged:
         delta = self.deltas[name] = Delta()
         delta.cleared = _EVERYTHING in changes.delete_ranges
         if delta.cleared or not (puts or changes.deletes):
-            created_or_deleted = puts.keys
+            created_or_deleted = puts.key_list
         else:
             created_or_deleted = self._remove_old(name, puts, changes.deletes, known)
         if name == CURRENT:
             self.created_or_deleted = created_or_deleted
         sealed = seal(name, puts, has_suffix=self._view.ledger.sealed)
-        delta.added_keys += puts.keys
+        delta.added_keys += puts.key_list
         delta.added += sealed.checksums
         delta.value_bytes += sealed.value_bytes
         staged = self.batch.keyspaces[name] = ColumnBatch(sealed.rows)
@@ -403,10 +403,10 @@ class _Staged:
     ) -> list[bytes]:
         """Remove the rows that changes replace; return the keys that come or go."""
         # History is appended, and keys after the last row need no lookup.
-        end = self._end(name, puts.keys, deletes)
-        appended_from = bisect_left(puts.keys, end)
-        created_or_deleted = puts.keys[appended_from:]
-        for keys in chunks(puts.keys, 0, appended_from, _REMOVE_ROWS):
+        end = self._end(name, puts.key_list, deletes)
+        appended_from = bisect_left(puts.key_list, end)
+        created_or_deleted = puts.key_list[appended_from:]
+        for keys in chunks(puts.key_list, 0, appended_from, _REMOVE_ROWS):
             stored = self._remove(name, keys, known)
             if len(stored) < len(keys):
                 created_or_deleted += filterfalse(set(stored).__contains__, keys)

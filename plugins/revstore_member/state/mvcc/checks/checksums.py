@@ -149,7 +149,7 @@ def seal(keyspace: str, pairs: Sequence[Pair], has_suffix: bool) -> Sealed:
     Kernel: ``flush_kernel.seal`` (tests/system/kernels/compare_flush.py).
     """
     rows = PutColumns.of(pairs)
-    keys, values = rows.keys, rows.values
+    keys, values = rows.key_list, rows.value_list
     seed, mask = seed_of(keyspace), mask_of(keyspace)
     if FLUSH.code is not None:
         packed, value_bytes, survey = FLUSH.code.seal(keys, values, seed, mask)

@@ -198,7 +198,11 @@ def _copy_puts(batch: WriteBatch) -> list[list[Any]]:
     copies: list[list[Any]] = []
     for changes in batch.keyspaces.values():
         puts = changes.read_puts()
-        columns = (puts.keys, puts.values) if isinstance(puts, PutColumns) else (puts,)
+        columns = (
+            (puts.key_list, puts.value_list)
+            if isinstance(puts, PutColumns)
+            else (puts,)
+        )
         copies += [list(paced(column)) for column in columns]
     return copies
 
