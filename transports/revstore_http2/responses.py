@@ -139,11 +139,19 @@ class Responder:
             self.write_head(stream, fields)
 
     def finish(self, stream_id: int, pairs: Metadata = ()) -> None:
-        """Finish a call with status OK, after any queued messages."""
+        """Finish a call with status OK, after any queued messages.
+
+        Kernel: ``unary_kernel.write_end`` (tests/system/kernels/compare_unary.py).
+        """
         trailers = (*_OK, *encode_pairs(pairs)) if pairs else _OK
         # Many clients reset a stream right after they half-close it.
-        if stream_id in self._open:
-            self._end(stream_id, trailers)
+        if stream_id not in self._open:
+            return
+        if UNARY.code is not None and not pairs:
+            reason = UNARY.code.write_end(self._streams, stream_id, self._ok_block)
+            if reason is None:
+                return
+        self._end(stream_id, trailers)
 
     def fail(
         self,

@@ -10,6 +10,7 @@ def read_calls(connection: ServerConnection, data: bytes, position: int) -> int:
 def write_messages(
     sender: Sender, stream: Stream | None, messages: Sequence[bytes], head: bytes
 ) -> str | None: ...
+def write_end(table: Streams, stream_id: int, trailers: bytes) -> str | None: ...
 def write_replies(
     table: Streams,
     stream_ids: Sequence[int],
@@ -22,4 +23,5 @@ def write_replies(
 class Code:
     read_calls = staticmethod(read_calls)
     write_messages = staticmethod(write_messages)
+    write_end = staticmethod(write_end)
     write_replies = staticmethod(write_replies)

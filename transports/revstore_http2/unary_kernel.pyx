@@ -212,27 +212,35 @@ cdef class Calls:
 
         Python: ``connection.Connection._on_rst_stream``.
         """
-        stream = self.streams.get(frame.stream_id)
-        connection = self.connection
-        if stream is None or frame.payload.size != ERROR_CODE_BYTES:
+        cdef object stream_id = frame.stream_id
+        if frame.payload.size != ERROR_CODE_BYTES or stream_id in self.waiting:
             return False
+        if stream_id not in self.streams:
+            # The reset has crossed our trailers, unless the stream was never opened.
+            if frame.stream_id > self.last_stream or not frame.stream_id & 1:
+                return False
+            self.count_reset()
+            return True
+        stream = self.streams[stream_id]
         # Closing the last stream ends a drain, which only Python does.
-        if connection._responder.draining:
+        if stream is None or self.connection._responder.draining:
             return False
-        if not stream.head_sent or not stream.active or stream.queued:
+        if not stream.head_sent or not stream.active or not holds_nothing(stream):
             return False
-        if stream.reserved or stream.wanted or stream.buffered_bytes:
-            return False
-        cdef Py_ssize_t closed = connection._opened
-        closed += self.opened - len(self.streams) - len(self.waiting)
-        # If this fails the connection, it does so at the same point as Python.
-        connection._rates.count_reset(closed, is_unanswered=False)
+        self.count_reset()
         code = big_endian(frame.payload, 0, ERROR_CODE_BYTES)
-        self.pending.append(Cancelled(stream.stream_id, code, "stream reset by client"))
-        del self.streams[stream.stream_id]
+        self.pending.append(Cancelled(stream_id, code, "stream reset by client"))
+        del self.streams[stream_id]
         stream.active = False
         stream.local_closed = True
         return True
+
+    cdef int count_reset(self) except -1:
+        cdef Py_ssize_t closed = self.connection._opened
+        closed += self.opened - len(self.streams) - len(self.waiting)
+        # If this fails the connection, it does so at the same point as Python.
+        self.connection._rates.count_reset(closed, is_unanswered=False)
+        return 0
 
 
 def write_messages(sender, stream, messages, bytes head):
@@ -281,6 +289,34 @@ def write_messages(sender, stream, messages, bytes head):
     return None
 
 
+def write_end(table, stream_id, bytes trailers):
+    """Close an answered stream that its client has half-closed; return None if done.
+
+    Python: ``responses.Responder.finish``.
+    """
+    sender = table.sender
+    cdef dict streams = table.open
+    stream = streams.get(stream_id)
+    # A pending event may be for this stream.
+    if stream is None or stream.trailers is not None or table.events:
+        return "unusual"
+    if not stream.head_sent or not stream.remote_closed or stream.exempt_bytes:
+        return "unusual"
+    # ``trailers`` is valid only while the fast path is available.
+    if not sender.fast_bytes_max or stream.ready or not holds_nothing(stream):
+        return "flow_control"
+    cdef Writer writer
+    cdef bytes frame = blank(FRAME_HEADER_BYTES + len(trailers), &writer)
+    put_trailers(&writer, span_of(trailers), stream_id)
+    finish(&writer)
+    sender.out.append(frame)
+    sender.sent_since_ping = True
+    del streams[stream_id]
+    stream.active = False
+    stream.local_closed = True
+    return None
+
+
 def write_replies(table, stream_ids, messages, bytes head, bytes trailers):
     """Send the first responses that need no ``Stream``; return their number.
 
@@ -321,15 +357,19 @@ def write_replies(table, stream_ids, messages, bytes head, bytes trailers):
         put_span(&writer, span_of(head))
         put_frame_header(&writer, MESSAGE_PREFIX_BYTES + len(body), DATA, 0, number)
         put_message(&writer, span_of(body))
-        put_frame_header(
-            &writer, len(trailers), HEADERS, END_HEADERS | END_STREAM, number
-        )
-        put_span(&writer, span_of(trailers))
+        put_trailers(&writer, span_of(trailers), number)
     finish(&writer)
     sender.window = window - total
     sender.sent_since_ping = True
     sender.out.append(frames)
     return len(replies)
+
+
+cdef bint holds_nothing(stream) except -1:
+    """Return True if closing a stream frees no data and no credit."""
+    return not (
+        stream.queued or stream.reserved or stream.wanted or stream.buffered_bytes
+    )
 
 
 cdef bint take_frame(Span* data, size_t frame_max, Frame* frame) noexcept:
@@ -396,6 +436,11 @@ cdef double seconds(Span timeout) except -1:
 cdef void put_message(Writer* writer, Span message) noexcept:
     put_big_endian(writer, message.size, MESSAGE_PREFIX_BYTES)
     put_span(writer, message)
+
+
+cdef void put_trailers(Writer* writer, Span block, uint32_t stream_id) noexcept:
+    put_frame_header(writer, block.size, HEADERS, END_HEADERS | END_STREAM, stream_id)
+    put_span(writer, block)
 
 
 cdef void put_frame_header(

@@ -8,7 +8,7 @@ import msgspec
 from revstore.common import kernels
 from revstore_http2.codes import PREFACE, Setting
 from revstore_http2.errors import HeaderListTooLargeError, HpackError
-from revstore_http2.events import MessageReceived, Request
+from revstore_http2.events import HalfClosed, MessageReceived, Request
 from revstore_http2.hpack import Decoder
 from revstore_http2.limits import Limits
 from revstore_http2.server import ServerConnection
@@ -98,6 +98,8 @@ def deadline_traffic(rng):
         if rng.random() < 0.7:
             code = rng.choice((8, 8, 2**32 - 1)).to_bytes(4)
             pieces.append(frame(3, 0, max(1, stream_id - rng.choice((0, 2, 20))), code))
+    # A stream that was never opened.
+    pieces.append(frame(3, 0, rng.choice((0, 2, 2 * CALLS + 1)), bytes(4)))
     return pieces
 
 
@@ -138,6 +140,9 @@ def serve(chunks, limits, seed):
         ]
         if rng.random() < 0.1 and events and type(events[0]) is MessageReceived:
             rng.choice((server.hold, server.finish))(events[0].stream_id)
+        for event in events:
+            if type(event) is HalfClosed and rng.random() < 0.7:
+                server.finish(event.stream_id, rng.choice(((), (), (), [("a", "b")])))
         if rng.random() < 0.1:
             rng.choice((server.pause, server.resume, server.resume))()
         if rng.random() < 0.002:
@@ -151,6 +156,7 @@ def serve(chunks, limits, seed):
         state += server._sender.window, None if server.closed else table(server)
         state += queued, server._sender.budget, server._rates._resets.used
         state += server.buffered_bytes, server.queued_bytes, {**server._streams.credits}
+        state += server._sender.sent_since_ping, len(server.pending)
         streams = [
             s and (s.credit, s.send_window, s.active, s.head_sent, s.remote_closed)
             for s in server._streams.open.values()
