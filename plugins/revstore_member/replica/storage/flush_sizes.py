@@ -10,6 +10,7 @@ Sizes are shares of the configured flush size. The rules:
 3. If the disk is busy with flushes most of the time, they grow regardless.
 4. Writes wait for the next flush rather than make it take longer than ``STALL_S``.
 5. If writes wait for a flush that is much shorter, the next one is larger.
+6. A flush that writes wait for may take longer if it has a compaction's deletes.
 """
 
 from __future__ import annotations
@@ -35,6 +36,9 @@ RECOVERY_S = 30.0
 """The time in which a size that the disk has limited may double."""
 BUSY_TIME_SHARE = 0.6
 STALL_S = 0.2
+COMPACTING_STALL_S = 0.7
+"""A compaction's deletes are spread over few pages, and each flush rewrites most of
+those. A smaller flush would be hardly shorter, and writes would wait for many more."""
 ROOM_GROWTH = 1.25
 """A disk may allow a burst, so a short flush does not prove that a much larger one fits."""
 LIMITED_FLUSHES = 3
@@ -56,6 +60,7 @@ class FlushTimes(NamedTuple):
     """Of the log: the shortest since the previous flush, the longest during this one."""
     overload_s: float
     """How long writes have waited for room in memory."""
+    is_compacting: bool = False
 
 
 class FlushSizes:
@@ -99,17 +104,19 @@ class FlushSizes:
             self._record_held_back(stall_s)
 
     def _adapt_room(self, flush: FlushTimes, duration_s: float, stall_s: float) -> None:
-        """Rules 4 and 5."""
+        """Rules 4 to 6."""
+        may_take_long = flush.is_compacting and flush.overload_s > 0
+        limit_s = COMPACTING_STALL_S if may_take_long else STALL_S
         if stall_s > STALL_S / 2:
             # Some writes then wait for all of the flush.
-            room = flush.size * STALL_S / max(duration_s, stall_s)
+            room = flush.size * limit_s / max(duration_s, stall_s)
             self._stall_count += 1
             if self._stall_count >= LIMITED_FLUSHES:
                 self._room_max = max(room, SHARE_MIN)
         else:
             room = 2 * self.room
             self._stall_count = 0
-        if flush.overload_s and ROOM_GROWTH * duration_s <= STALL_S:
+        if flush.overload_s and ROOM_GROWTH * duration_s <= limit_s:
             self._room_max = max(self._room_max, ROOM_GROWTH * flush.size)
         self.room = max(min(room, self._room_max), SHARE_MIN)
 

@@ -151,6 +151,7 @@ class Flusher:
             shortest_sync_s=self._log_appender.take_shortest_sync_s(),
             longest_sync_s=self._log_appender.take_longest_sync_s(),
             overload_s=max(now - self._overloaded_at, 0.0),
+            is_compacting=any(job.overlay.compacted.values()),
         )
         self.sizes.on_flushed(times)
         self._set_sizes()

@@ -105,6 +105,17 @@ def test_flushes_grow_at_once_when_pages_get_cheaper():
     assert duration_s == pytest.approx(flush_sizes.STALL_S, rel=0.2)
 
 
+@pytest.mark.parametrize("is_overloaded", [True, False])
+def test_a_compaction_does_not_shrink_flushes_that_writes_wait_for(is_overloaded):
+    """Their time hardly depends on their size. A light load keeps its short stalls."""
+    sizes, size = FlushSizes(), 0.2
+    for now in range(10):
+        overload_s = 0.4 if is_overloaded else 0
+        sizes.on_flushed(FlushTimes(size, now, now + 0.4, 0, 0.4, overload_s, True))
+        size = min(sizes.room, 0.2)
+    assert size == (0.2 if is_overloaded else flush_sizes.SHARE_MIN)
+
+
 def test_a_pause_starts_over():
     """The disk may have used up its burst credit meanwhile."""
     sizes = FlushSizes()
