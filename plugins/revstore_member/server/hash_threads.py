@@ -18,8 +18,9 @@ from revstore_member.state.auth.hash_queue import OnResult, Work
 
 THREADS_MAX = 16
 """Anyone can ask for a hash, and must not get all the cores of a large host."""
-CORE_SHARE_MIN = 0.9
-"""A hash that runs for a smaller part of its time has competed for its core."""
+CORE_SHARE_MIN = 0.75
+"""A hash that runs for a smaller part of its time has competed for its core. The
+logins themselves and an idle host's chores take some of it, and a busy thread half."""
 BACKOFF_S = 2.0
 """After that, no thread is added for this long. Each try slows down other work."""
 

@@ -73,7 +73,7 @@ def test_idle_machine(cores, quota, threads, monkeypatch):
     assert machine.finish(40)[20:] == [threads] * 20
 
 
-@pytest.mark.parametrize("spare_cores", [0.3, 1, 5])
+@pytest.mark.parametrize("spare_cores", [0.3, 1, 2])
 def test_other_work_comes_first(spare_cores, monkeypatch):
     """Hashes make way at once, rarely try again, and return when the work has ended."""
     machine = Machine(monkeypatch, 8)
