@@ -48,10 +48,10 @@ class IdleStreams:
             addresses.add(old_stream.peer())
             old_handler.on_cancel()
             old_stream.fail(TOO_MANY_STREAMS)
-        if stream.peer() in addresses:
-            self._refusals.maybe_pause(stream.peer())
         # A sweep visits every stream, so many streams make it rarer.
         self._opens_until_sweep = max(IDLE_MAX, len(self._streams) // 4)
+        if stream.peer() in addresses:
+            self._refusals.maybe_pause(stream.peer())  # This may add streams.
         return len(surplus)
 
     def _find_surplus(self) -> list[StreamHandler]:

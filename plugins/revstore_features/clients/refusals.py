@@ -72,6 +72,8 @@ class Refusals:
     def maybe_pause(self, address: str) -> bool:
         """Stop reading from a client, or return False because it renews a lease."""
         if address not in self._is_paused:
+            # The question may open streams, and too many of them lead back here.
+            self._is_paused[address] = False
             self._is_paused[address] = not self._registry.is_renewing(address)
             if self._is_paused[address]:
                 for connection in self._registry.find(address):

@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from revstore.activity.reports import LIST_PATH
 from revstore.proto import rpc_pb2
-from revstore_features.clients import idle_streams
+from revstore_features.clients import idle_streams, refusals
 from revstore_features.clients.plugin import attach_member
 from revstore_features.clients.registry import KEEP_ALIVE, ClientRegistry
+from revstore_member.api.watch import WATCH
 from tests.plugins.features.clients.limits import limit
 from tests.plugins.features.clients.listings import body, rows
 from tests.support.http2.streams import StreamClient, make_server
-from tests.support.http2.wire import END, data, message, rst
+from tests.support.http2.wire import END, call_fields, data, message, rst
 from tests.support.members.featured import FeaturedMember
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -136,3 +137,16 @@ async def test_connection_that_renews_is_found(member):
     client = connect(member)
     client.send(client.start(1, b"", metadata=member.login("ann").items()))
     assert member.replica.components.find(ClientRegistry).is_renewing("client:1")
+
+
+async def test_handover_during_a_sweep(member, monkeypatch):
+    """A sweep asks whether the connection renews, which adds streams to the swept ones."""
+    monkeypatch.setattr(idle_streams, "IDLE_MAX", 8)
+    ann = member.login("ann").items()
+    client = connect(member)
+    watch = call_fields(WATCH, *ann)
+    client.send(*(client.head(n, watch) for n in range(1, 100, 2)))
+    client.send(*(client.start(n, b"", metadata=ann) for n in range(101, 200, 2)))
+    limit(member, "ann", requests=1)
+    member.advance(2 * refusals.PAUSE_S)
+    assert client.connection.open_streams < 30
