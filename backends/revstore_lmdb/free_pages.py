@@ -34,7 +34,7 @@ STORE_BYTES_MIN = 32 << 20
 FILE_GROWTH_MAX = 3
 """The file grows to at most this many times its pages in use."""
 FREE_BYTES_MAX = 4 << 30
-MERGE_STEPS_MAX = 2 << 30
+MERGE_STEPS_MAX = 1 << 30
 """A merge takes a step for each list and free page. With more, it would stall writes."""
 PASS_SPACERS_MIN = 4
 """A shorter pass does not repay the writing of the spacer."""
@@ -104,7 +104,10 @@ class Passes:
             return
         self._commit_pages = pages.count_replaced()
         stats = self._engine.stats()
-        if self._view and self._may_grow(stats, quota_bytes):
+        # Later passes may have smaller commits, and so more lists.
+        is_merge_quick = 2 * _count_merge_steps(pages, stats) <= MERGE_STEPS_MAX
+        may_grow = is_merge_quick and self._may_grow(stats, quota_bytes)
+        if self._view and may_grow:
             return
         self._close_view()
         needed_pages = COMMIT_GROWTH * self._commit_pages
@@ -112,7 +115,7 @@ class Passes:
         if self.is_active and is_under_way:
             self.is_active = self._has_room(stats.size_bytes)
             return
-        is_useful = self._is_long_enough(stats) or self._may_grow(stats, quota_bytes)
+        is_useful = self._is_long_enough(stats) or may_grow
         self.is_active = is_useful and self._can_merge(pages, stats)
         if self.is_active:
             self._engine.set_spacer(0)
@@ -136,10 +139,9 @@ class Passes:
         return COMMIT_GROWTH * self._commit_pages * PAGESIZE
 
     def _can_merge(self, pages: PageMap, stats: BackendStats) -> bool:
-        free_pages = (stats.size_bytes - stats.size_in_use_bytes) // PAGESIZE
         return (
             stats.size_in_use_bytes >= STORE_BYTES_MIN
-            and pages.count_free_lists() * free_pages <= MERGE_STEPS_MAX
+            and _count_merge_steps(pages, stats) <= MERGE_STEPS_MAX
             and self._has_room(stats.size_bytes)
         )
 
@@ -162,3 +164,8 @@ class Passes:
         except StorageError:
             return False
         return True
+
+
+def _count_merge_steps(pages: PageMap, stats: BackendStats) -> int:
+    free_pages = (stats.size_bytes - stats.size_in_use_bytes) // PAGESIZE
+    return pages.count_free_lists() * free_pages
