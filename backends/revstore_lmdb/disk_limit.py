@@ -6,6 +6,7 @@ the question is how busy the disk would be without them. This module has no cloc
 
 from __future__ import annotations
 
+from collections import deque
 from math import exp, inf
 
 SLOW_ROWS_MIN, SLOW_ROW_S, SLOW_COMMITS = 100, 100e-6, 3
@@ -27,7 +28,8 @@ class DiskLimit:
     """Follows one backend's commits. Any thread may ask; only the writer records."""
 
     def __init__(self) -> None:
-        self._slow_count = 0
+        self._slow_row_times: deque[float] = deque(maxlen=SLOW_COMMITS)
+        """The time per row of the last commits, back to the last fast one."""
         self._scattered_row_s = 0.0
         """The time per row with which the limit last showed."""
         self._rows = self._busy_s = 0.0
@@ -42,12 +44,16 @@ class DiskLimit:
         self._recorded_at = now
         self._rows = kept * self._rows + weight * rows
         self._busy_s = kept * self._busy_s + weight * duration_s
+        slow_times = self._slow_row_times
         if rows >= SLOW_ROWS_MIN:
-            is_slow = duration_s > rows * SLOW_ROW_S
-            self._slow_count = self._slow_count + 1 if is_slow else 0
+            slow_times.append(duration_s / rows)
+            if slow_times[-1] <= SLOW_ROW_S:
+                slow_times.clear()
         busy_min_s = BUSY_SHARE * WINDOW_S
-        if self._slow_count >= SLOW_COMMITS and self._busy_s >= busy_min_s:
-            row_s = self._busy_s / self._rows
+        if len(slow_times) == SLOW_COMMITS and self._busy_s >= busy_min_s:
+            # One stall would make a light load seem heavy, for as long as that lasts.
+            median_s = sorted(slow_times)[SLOW_COMMITS // 2]
+            row_s = min(self._busy_s / self._rows, median_s)
             self._scattered_row_s = max(row_s, self._scattered_row_s)
         elif not self.is_reached(now):
             self._scattered_row_s = 0.0

@@ -50,6 +50,22 @@ def test_one_stalled_commit_shows_no_limit():
     assert load.run(1, 1e6, 0.005) == (False, False)
 
 
+@pytest.mark.parametrize("rows", [100, 3])
+def test_a_stall_under_a_light_load_shows_no_limit(rows):
+    """Its time per row would make that load seem heavy for as long as it lasts."""
+    load = Load()
+    load.run(5, 100, SCATTERED_ROW_S, 100)
+    load.run(5, rows, SCATTERED_ROW_S, rows)
+    load.run(1, rows, 1.5 / rows, rows)
+    assert load.run(60, rows, SCATTERED_ROW_S, rows) == (False, False)
+
+
+def test_a_stall_during_passes_does_not_prolong_them(limited):
+    """The load that follows is as light as it would be without the stall."""
+    limited.run(1, 1000, 0.005)
+    assert limited.run(2 * LINGER_S, 500, ADJACENT_ROW_S) == (False, False)
+
+
 def test_the_gain_of_passes_does_not_end_them(limited):
     """The disk is now idle most of the time, but only because of them."""
     assert limited.run(2 * MEMORY_S, 5000, ADJACENT_ROW_S) == (True, True)
