@@ -133,8 +133,10 @@ class LmdbBackend(Backend):
         self._whole_reads = 0
         self._copy_numbers = count(1)
         self._rewrite: Rewrite | None = None
+        self._spacer_released_id = 0
+        """Views from this commit on do not hold the pages of the deleted spacer."""
         engine = Engine(
-            self.stats, self._set_spacer, self._spare_view, self._has_old_views
+            self.stats, self._set_spacer, self._spare_view, self._is_spacer_held
         )
         self._passes = Passes(directory, engine)
         self.views = Views()
@@ -345,11 +347,12 @@ class LmdbBackend(Backend):
                 txn.delete(SPACER_ROW, db=layers)
         if not size_bytes:
             self._release_pages()
+            self._spacer_released_id = self._env.info()["last_txnid"]
         self.guard.remember()
 
-    def _has_old_views(self) -> bool:
-        newest = self._env.info()["last_txnid"]
-        is_old = (view.commit_id < newest for view in self.views.current())
+    def _is_spacer_held(self) -> bool:
+        released_id = self._spacer_released_id
+        is_old = (view.commit_id < released_id for view in self.views.current())
         return self._rewrite is not None or any(is_old)
 
     def _spare_view(self) -> Snapshot | None:

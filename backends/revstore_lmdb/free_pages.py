@@ -54,8 +54,8 @@ class Engine(NamedTuple):
     """Commits a spacer of this size; 0 deletes it, and lets later commits reuse it."""
     open_view: Callable[[], Snapshot | None]
     """Returns None if no view is left."""
-    has_old_views: Callable[[], bool]
-    """Returns whether a reader is behind the last commit, and so holds free pages."""
+    is_spacer_held: Callable[[], bool]
+    """Returns whether a reader keeps the deleted spacer's pages from being reused."""
 
 
 class Passes:
@@ -83,7 +83,7 @@ class Passes:
 
     def before_commit(self, pages: PageMap, quota_bytes: int) -> None:
         """Begin a pass, or stop the file's growth, if that is due."""
-        if self._is_merge_due and not self._engine.has_old_views():
+        if self._is_merge_due and not self._engine.is_spacer_held():
             self._is_merge_due = False
             if self._can_merge(pages, self._engine.stats()):
                 self._engine.set_spacer(SPACER_BYTES)

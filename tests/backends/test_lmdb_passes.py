@@ -186,6 +186,22 @@ def test_a_slow_reader_delays_the_next_pass(workload):
     assert added_bytes > free_pages.SPACER_BYTES / 2
 
 
+def test_short_reads_that_overlap_do_not_delay_a_pass(workload):
+    """Other rows would take the spacer's pages, and the late merge would add new ones."""
+    backend = workload.backend
+    workload.commit(COMMITS)
+    size_bytes = backend.stats().size_bytes
+    backend.set_quota(size_bytes)
+    view = backend.snapshot()
+    for _ in range(2 * COMMITS):
+        with view:
+            view = backend.snapshot()
+            workload.commit()
+    view.close()
+    workload.commit()
+    assert backend.stats().size_bytes == size_bytes
+
+
 def test_no_merge_is_begun_that_would_stall_writes(workload, monkeypatch):
     """The file may then shrink, after which a merge is quick again."""
     workload.commit(COMMITS)
