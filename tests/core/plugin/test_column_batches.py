@@ -95,3 +95,17 @@ def test_flush_builds_no_list_of_pairs(kind, tmp_path, monkeypatch):
     puts = [part.read_puts() for part in batches[-1].keyspaces.values()]
     sizes = [len(rows) for rows in puts if isinstance(rows, PutColumns)]
     assert sorted(sizes) == [ROWS, ROWS, 2 * ROWS]
+
+
+@pytest.mark.parametrize("kind", BACKENDS)
+def test_flush_has_long_keys_among_short_ones(kind, tmp_path):
+    """LMDB takes such columns apart, because it limits the length of a key."""
+    keys = sorted([*KEYS, KEYS[300] + bytes(2000)])
+    with closing(open_backend(kind, tmp_path)) as backend:
+        store = Store(backend)
+        for key in keys:
+            put(store, key)
+        store.flushes.flush()
+        store.close()
+        with store.backend.snapshot() as view:
+            assert [key for key, _ in chain(*view.scan(CURRENT, b"", None))] == keys
