@@ -32,7 +32,6 @@ from revstore.common.platform import (
 )
 from revstore.errors import ConfigError, StorageError
 from revstore.version import revstore_version
-from revstore_member.replica.startup.hints import migrate_command
 from revstore_member.replica.startup.manifest import (
     INCOMING,
     LAYERS,
@@ -154,6 +153,9 @@ class DataDir:
     def _other_plugins_error(
         self, manifest: Manifest, changes: dict[str, str]
     ) -> ConfigError:
+        # Only a refused start needs this module.
+        from revstore_member.replica.startup.hints import migrate_command
+
         command = migrate_command(self.path, changes, self._given_wal_dir)
         advice = f"copy it with '{command}'"
         if "wal" not in changes:
@@ -188,6 +190,9 @@ class DataDir:
         member = self.path / MEMBER
         if member.exists() and not _is_vacant(member, self.backend_path):
             plugins = {"backend": backend, "wal": wal}
+            # Only a refused start needs this module.
+            from revstore_member.replica.startup.hints import migrate_command
+
             command = migrate_command(self.path, plugins, self._given_wal_dir)
             raise ConfigError(
                 f"{self.path} has a {MEMBER!r} directory but no {MANIFEST}: it was not "

@@ -16,7 +16,6 @@ from shlex import quote
 
 from revstore.errors import ConfigError
 from revstore_member.replica.settings import MemberSettings
-from revstore_member.replica.startup.hints import migrate_command
 from revstore_member.replica.startup.manifest import DAMAGED, has_data
 
 CHILDREN_MAX = 1000
@@ -93,6 +92,9 @@ def _advice(settings: MemberSettings, path: Path, other: Path) -> str:
     plugins = {"backend": settings.backend.name, "wal": settings.wal.name}
     # Migrate into ``path`` only if it lies beside etcd's data, and not in or above it.
     target = str(path) if path.parent == other.parent else "NEW"
+    # Only a refused start needs this module.
+    from revstore_member.replica.startup.hints import migrate_command
+
     command = migrate_command(other, plugins, settings.wal_dir, target)
     return (
         f"etcd's data in {other}. To serve that, stop etcd, run '{command}', and start "

@@ -50,7 +50,6 @@ from revstore_member.state.mvcc.checks.checksums import (
     size_of_values,
 )
 from revstore_member.state.mvcc.checks.key_filter import KeyFilter
-from revstore_member.state.mvcc.checks.value_sizes import count_value_bytes
 from revstore_member.state.mvcc.rows.meta_row import (
     FORMAT,
     STATE_KEY,
@@ -151,6 +150,11 @@ class CheckedBackend(Backend):
         # Damage must not keep the member from starting; the scrub will report it.
         with self.lock, self.engine.snapshot() as view, suppress(CorruptionError):
             if not read_ledger(view).value_bytes:
+                # Only a store's first start after an upgrade needs this module.
+                from revstore_member.state.mvcc.checks.value_sizes import (
+                    count_value_bytes,
+                )
+
                 self._counted_bytes = count_value_bytes(checked_view(view), on_batch)
 
     # ----- writing
