@@ -150,3 +150,15 @@ async def test_handover_during_a_sweep(member, monkeypatch):
     limit(member, "ann", requests=1)
     member.advance(2 * refusals.PAUSE_S)
     assert client.connection.open_streams < 30
+
+
+async def test_gate(member):
+    """A stream that requires a leader is tracked at once, and a rejection holds."""
+    client, ann = connect(member), member.login("ann")
+    requires_leader = (ann | {"hasleader": "true"}).items()
+    client.send(client.start(1, renewal(OPEN), metadata=requires_leader))
+    assert len(member.table.leader_streams) == 1
+    member.replica.set_data_mismatch("differs")
+    client.send(client.start(3, renewal(OPEN), metadata=ann.items()))
+    [trailers] = client.received()[3]
+    assert "differs" in trailers["grpc-message"]
