@@ -15,7 +15,7 @@ from revstore.interfaces.backend import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore_member.replica.space.counting import ROW_OVERHEAD_BYTES, counted_bytes
-from revstore_member.state.mvcc import checked
+from revstore_member.state.mvcc.checks import value_sizes
 from revstore_member.state.mvcc.checks.checksums import SIZED_KEYSPACES, Ledger, Tally
 from revstore_member.state.mvcc.rows import meta_row
 from revstore_member.state.mvcc.tables import CURRENT, KEYSPACES, META
@@ -130,12 +130,12 @@ def test_missing_sizes_are_counted_once_and_only_for_a_quota(tmp_path, monkeypat
         expected = check_ledger(store).used_bytes()
     forget_sizes(tmp_path)
     with monkeypatch.context() as patch:
-        patch.delattr(checked, "count_value_bytes")
+        patch.delattr(value_sizes, "count_value_bytes")
         revstore.open(tmp_path).close()
     with revstore.open(tmp_path, quota_bytes=QUOTA_BYTES) as store:
         space = check_ledger(store)
         assert space.used_bytes() == expected < space.in_use_bytes
         change_at_random(store, random)
-    monkeypatch.delattr(checked, "count_value_bytes")
+    monkeypatch.delattr(value_sizes, "count_value_bytes")
     with revstore.open(tmp_path, quota_bytes=QUOTA_BYTES) as store:
         check_ledger(store)
