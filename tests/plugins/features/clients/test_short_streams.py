@@ -160,5 +160,5 @@ async def test_gate(member):
     assert len(member.table.leader_streams) == 1
     member.replica.set_data_mismatch("differs")
     client.send(client.start(3, renewal(OPEN), metadata=ann.items()))
-    [trailers] = client.received()[3]
+    trailers = client.received()[3][0]
     assert "differs" in trailers["grpc-message"]
