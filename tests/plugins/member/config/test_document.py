@@ -17,7 +17,7 @@ from tests.support.manual import page, section
 
 def test_every_variable_is_documented() -> None:
     """Each variable that is not a setting has a row."""
-    text = page("configuration.md")
+    text = section("reference/server.md", "Variables")
     assert [name for name in RESERVED_VARIABLES if f"| `{name}` |" not in text] == []
 
 
