@@ -21,7 +21,7 @@ from tests.support.plugins.distributions import site  # noqa: F401 - a fixture
 
 @pytest.fixture
 def change_feed(site):  # noqa: F811 - the fixture
-    text = section("reference/plugin-api.md", "Listeners")
+    text = section("plugins/listeners.md", "Follow the requests")
     (example,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     site.module("fake_feed", example)
     site.module("fake_broken", "raise RuntimeError('broken')")

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from revstore.cli.new_plugin import make_repository
-from tests.support.manual import follow, page, section
+from tests.support.manual import follow, section
 from tests.support.plugins.distributions import Site
 
 PAGE = "plugins/listeners.md"
@@ -14,7 +14,8 @@ PAGE = "plugins/listeners.md"
 @pytest.mark.slow
 def test_tutorial(tmp_path):
     """The page's plugin is short, passes its checks, and feeds a server's changes."""
-    (code,) = re.findall(r"```python\n(.*?)```", page(PAGE), re.DOTALL)
+    text = section(PAGE, "Use your own destination")
+    (code,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     assert len(code.splitlines()) < 80
     source = make_repository("listener", "myfeed", tmp_path) / "src"
     (source / "revstore_myfeed/plugin.py").write_text(code)
