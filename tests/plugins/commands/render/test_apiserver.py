@@ -61,7 +61,7 @@ def create_workloads(api, find):
 
 
 def drop_unstored(served):
-    """Remove the fields that the server adds as it reads; docs/inspecting.md lists them."""
+    """Remove the fields that the server adds as it reads; data-tools.md lists them."""
     del served["metadata"]["resourceVersion"]
     if served["kind"] == "Job":
         del served["metadata"]["labels"]
