@@ -6,7 +6,7 @@ from pygments.lexers import TextLexer
 from sphinx.addnodes import pending_xref
 
 from revstore.version import __version__
-from tests.tools.site.docstrings import list_api_errors, to_rst
+from tests.tools.site.docstrings import to_rst
 
 project = "revstore"
 release = __version__
@@ -23,8 +23,8 @@ autodoc_default_options = {
     "members": True,
     "undoc-members": True,
     "show-inheritance": True,
-    # Most of a store's methods are in private bases. These bases are not repeated.
-    "inherited-members": "object, int, str, tuple, BaseException, Store, AsyncStore",
+    # Methods of private bases are shown. These bases are not repeated.
+    "inherited-members": "object, int, str, tuple, BaseException",
     "exclude-members": "OldFields",  # a private metaclass that the contracts import
 }
 autodoc_member_order = "bysource"
@@ -48,16 +48,12 @@ def setup(app):
 
 def _convert_docstring(app, kind, name, value, options, lines):
     lines[:] = to_rst("\n".join(lines)).split("\n")
-    if name == "revstore.errors":
-        lines += list_api_errors()
 
 
 def _skip_repeated_errors(app, kind, name, value, skip, options):
-    """Describe each exception only in ``revstore.errors``, so links have one target."""
+    """Leave the exceptions that a contract imports to the library reference."""
     is_error = isinstance(value, type) and value.__module__ == "revstore.errors"
-    if is_error and app.env.docname != "docs/reference/revstore.errors":
-        return True
-    return None
+    return True if is_error else None
 
 
 def _keep_builtin_names(app, doctree):
