@@ -84,6 +84,7 @@ In the signatures, `Key` is `bytes | str`, and `AnyPath` is any kind of file pat
 `V` is the type of the values that a store returns, and `W` of those that it accepts.
 Without a codec, they are `bytes` and `bytes | str`.
 `BaseStore` and `Access` stand for any store, with or without a codec.
+A `Guard` is one condition or a list of them.
 A function that has overloads is shown with each of them.
 On a synchronous client, the methods in `revstore.client.admin` block, and are not \
 awaited."""
