@@ -34,7 +34,7 @@ WRITES = ("put", "insert", "update", "txn", "take", "delete")
 """Operations that create a revision."""
 LEASE_OPERATIONS = ("renew", "grant", "revoke")
 OPERATIONS = (*READS, *WRITES, *LEASE_OPERATIONS, "compact")
-"""Described in docs/benchmarks.md."""
+"""Described in docs/reference/benchmarks.md."""
 STORING = ("put", "insert", "update", "txn")
 BATCHED = ("put", "insert", "txn", "delete")
 BATCH_MAX = 100

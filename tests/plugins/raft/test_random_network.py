@@ -31,7 +31,7 @@ MEMBERS_MAX = 6
 
 
 REGRESSION_SEEDS = (1653,)
-"""Seeds that have found bugs; see docs/design/raft-core.md."""
+"""Seeds that have found bugs."""
 
 
 def seeds() -> Sequence[int]:

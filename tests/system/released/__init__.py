@@ -1,1 +1,1 @@
-"""Programs written for a release keep working, and its stored data keeps opening."""
+"""The stored data of every release keeps opening."""
