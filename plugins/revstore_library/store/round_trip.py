@@ -1,6 +1,6 @@
 """Decides whether a decoded value is the one that was encoded.
 
-docs/library.md states the rules for users.
+docs/reference/library-details.md states the rules for users.
 """
 
 from __future__ import annotations
