@@ -1,1 +1,1 @@
-"""A revstore write-ahead log that uses SQLite."""
+"""A revstore layer that compresses values."""
