@@ -32,13 +32,30 @@ def measure(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> Backen
     with os.scandir(directory) as entries:
         sizes = {entry.name: _file_size(entry) for entry in entries}
     memtable_bytes = int(engine["cur-size-all-mem-tables"])
+    size = sum(sizes.values()) - _obsolete_bytes(db, sizes)
     # Rows that have skipped the log take their space on disk at the next flush.
-    size = sum(sizes.values()) + min(unlogged_bytes, memtable_bytes)
+    size += min(unlogged_bytes, memtable_bytes)
     logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
     # An empty memtable has a size too, and a log outlives its flush for a moment.
     in_memory = min(logged + unlogged_bytes, memtable_bytes)
     in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
     return BackendStats(size, in_use, engine)
+
+
+def _obsolete_bytes(db: rocksdict.Rdict, sizes: dict[str, int]) -> int:
+    """Return the size of the listed tables that neither the store nor a view reads.
+
+    RocksDB deletes them in the background. If they counted, the size right after a
+    defragmentation would often still be the old one.
+    """
+    # Tables from this number on may still be being written.
+    first_unfinished = read_property(db, "min-obsolete-sst-number-to-keep")
+    finished_bytes = 0
+    for name, size in sizes.items():
+        number, _, extension = name.partition(".")
+        if extension == "sst" and number.isdecimal() and int(number) < first_unfinished:
+            finished_bytes += size
+    return max(finished_bytes - read_property(db, "total-sst-files-size"), 0)
 
 
 def _file_size(entry: os.DirEntry[str]) -> int:

@@ -21,6 +21,7 @@ from revstore_member.replica.startup.start import Start
 from revstore_member.state.apply.alarms import Alarms
 from revstore_member.state.mvcc.store import Store
 from tests.backends.rocksdb_support import open_rocksdb
+from tests.support.process import wait_for
 from tests.support.stores import released_data
 from tests.support.stores.backends import open_backend
 
@@ -52,6 +53,21 @@ def test_size_covers_the_rows_in_any_shape_of_the_tree(tmp_path, seed):
             stats = backend.stats()
             assert stored <= stats.size_in_use_bytes <= stats.size_bytes
             assert stats.size_in_use_bytes < 1.1 * stored + (2 << 20)
+
+
+def test_a_replaced_table_counts_only_while_a_view_reads_it(tmp_path):
+    """RocksDB then deletes it in the background, which may take a moment."""
+    with closing(open_rocksdb(tmp_path)) as backend:
+        write_pairs(backend, "rows", random_rows(Random(1), 500))
+        backend._db.flush()
+        [table] = backend.directory.glob("*.sst")
+        content = table.read_bytes()
+        with backend.snapshot():
+            list(backend.compact())
+            assert backend.stats().size_bytes > 2 * len(content)
+        wait_for(lambda: not table.exists(), "the deletion of the table")
+        table.write_bytes(content)
+        assert len(content) <= backend.stats().size_bytes < 1.5 * len(content)
 
 
 @pytest.mark.slow

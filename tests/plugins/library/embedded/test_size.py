@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from random import Random
 
 import pytest
@@ -24,7 +24,11 @@ def fill(store, megabytes, prefix="big/"):
 
 
 def files_bytes(directory):
-    return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+    total = 0
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError):
+            total += path.stat().st_size if path.is_file() else 0
+    return total
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -47,7 +51,9 @@ def test_size_and_shrink(tmp_path, backend, shared):
         store.compact()
         small = store.shrink()
         assert small.in_use_bytes <= small.file_bytes < MB
-        assert files_bytes(tmp_path / "member" / backend) < MB
+        # RocksDB deletes its old tables in the background.
+        directory = tmp_path / "member" / backend
+        wait_for(lambda: files_bytes(directory) < MB, "the deletion of the old files")
         assert store.get("kept").value == b"again"
 
 
