@@ -51,10 +51,10 @@ def _obsolete_bytes(db: rocksdict.Rdict, sizes: dict[str, int]) -> int:
     # Tables from this number on may still be being written.
     first_unfinished = read_property(db, "min-obsolete-sst-number-to-keep")
     finished_bytes = 0
-    for name, size in sizes.items():
+    for name in sizes:
         number, _, extension = name.partition(".")
         if extension == "sst" and number.isdecimal() and int(number) < first_unfinished:
-            finished_bytes += size
+            finished_bytes += sizes[name]
     return max(finished_bytes - read_property(db, "total-sst-files-size"), 0)
 
 
