@@ -64,6 +64,13 @@ def test_lagging_member_waits_for_a_confirmed_leader(tmp_path, leaders_value):
             assert client.get("later") is not None
 
 
+def maybe_stop_cleanly(member):
+    """Start and stop etcd. It serves just before it handles signals, so it may die."""
+    member.start()
+    member.stop()
+    return "received signal" in member.run_log_text
+
+
 @pytest.mark.skipif(etcd.ETCD is None, reason=etcd.NO_ETCD)
 def test_killed_old_etcd_loses_no_write(tmp_path, capsys):
     """Only etcd 3.7 checks the keys of a lease that a transaction uses."""
@@ -82,8 +89,7 @@ def test_killed_old_etcd_loses_no_write(tmp_path, capsys):
             assert migrate(cluster, member) != 0
             assert "start etcd once more" in capsys.readouterr().err
             member.backend, member.command = ETCD, old_command
-            member.start()
-            member.stop()
+            wait_for(partial(maybe_stop_cleanly, member), "a clean stop of etcd")
             assert migrate(cluster, member) == 0
             member.start()
             assert traffic.call(member, "KV/Range", key=b"c").count == 1
