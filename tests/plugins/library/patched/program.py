@@ -91,8 +91,10 @@ def check_leases(stores):
 
 
 def count_files():
+    """RocksDB's tables are left out, because its background merges change their number."""
     gc.collect()
-    return len(os.listdir("/dev/fd"))
+    paths = [os.path.realpath(f"/dev/fd/{name}") for name in os.listdir("/dev/fd")]
+    return sum(not path.endswith(".sst") for path in paths)
 
 
 def wait_for_files(store, count):
