@@ -35,7 +35,7 @@ BEHIND = {"other_has_extra_writes": True}
     ],
 )
 def test_decision(findings, verdict):
-    """See the table in docs/design/identity.md."""
+    """See the tables in the docstring of ``revstore.interfaces.recoveries``."""
     assert decide(Findings(**findings)).name == verdict
 
 
