@@ -64,7 +64,8 @@ def render(run: Run, folder: str, baseline: Sequence[Section] = ()) -> str:
     parts = [
         "# Choose a backend\n",
         "## The answer\n",
-        recommendation(run, folder),
+        f"{answer(run)}\n",
+        evidence(run, folder),
         to_markdown([findings.pairs(run), findings.warnings(run), *baseline]),
         "## How it was measured\n",
         FULL_FIGURES,
@@ -73,20 +74,15 @@ def render(run: Run, folder: str, baseline: Sequence[Section] = ()) -> str:
     return "\n".join(filter(None, parts))
 
 
-def recommendation(run: Run, folder: str) -> str:
-    """Return the answer, its table, and links to the plots in ``folder``.
+def evidence(run: Run, folder: str) -> str:
+    """Return the table behind the answer, and links to the plots in ``folder``.
 
     Raises UsageError if the run was disturbed or is incomplete.
     """
     if flaws := list(_flaws(run)):
         advice = "repeat the run on an idle machine, with enough --minutes"
         raise UsageError("\n  ".join([f"no guide was written; {advice}:", *flaws]))
-    parts = [
-        f"{answer(run)}\n",
-        "### The measurements\n",
-        LEGEND,
-        markdown(_table(run)),
-    ]
+    parts = ["### The measurements\n", LEGEND, markdown(_table(run))]
     if plan := plots.plan(run):
         parts.append(STALLS)
     for name, (title, _) in plan.items():

@@ -1,4 +1,4 @@
-"""Fills in the measured part of ``docs/choosing-a-backend.md``, and draws its plots.
+"""Fills in the measured parts of ``docs/choosing-a-backend.md``, and draws its plots.
 
 Usage: python -m tests.tools.backend_guide
 """
@@ -7,13 +7,13 @@ import shutil
 from statistics import median_low
 
 from revstore.cli import output
-from revstore_bench import findings, guide, host, plots, results
+from revstore_bench import findings, guide, host, overview, plots, results, tables
+from revstore_bench.answer import answer
+from revstore_bench.sections import code
 from revstore_bench.workload import SWEEP
 from tests.support.repository import REPOSITORY
 
 PAGE = REPOSITORY / "docs/choosing-a-backend.md"
-BEGIN = "<!-- results: begin (generated) -->"
-END = "<!-- results: end -->"
 
 
 def load_run(page=PAGE):
@@ -25,14 +25,10 @@ def load_run(page=PAGE):
 
 def fill_in(text, run):
     """Return the page, with this run's results between its markers."""
-    before, rest = text.split(BEGIN)
-    _, after = rest.split(END)
-    parts = [
-        guide.recommendation(run, PAGE.stem),
-        "### How it was measured\n",
-        _describe_machine(run),
-    ]
-    return "\n".join([f"{before}{BEGIN}\n", *parts, f"{END}{after}"])
+    evidence = guide.evidence(run, PAGE.stem)
+    machine = _describe_machine(run)
+    text = _replace(text, "answer", _ratios(run), f"{answer(run)}\n")
+    return _replace(text, "results", evidence, "### How it was measured\n", machine)
 
 
 def update(page=PAGE):
@@ -47,6 +43,31 @@ def update(page=PAGE):
         (folder / name).write_text(image, "utf-8")
     page.write_text(text, "utf-8")
     output.warn(*findings.warnings(run).lines)
+
+
+def _replace(text, name, *parts):
+    begin, end = f"<!-- {name}: begin (generated) -->", f"<!-- {name}: end -->"
+    before, rest = text.split(begin)
+    _, after = rest.split(end)
+    return "\n".join([f"{before}{begin}\n", *parts, f"{end}{after}"])
+
+
+def _ratios(run):
+    """Return a report's opening table, without the speeds that the page gives later."""
+    built = overview.build(run)
+    table = [["workload", *map(code, built.contenders)]]
+    for heading, lines in built.groups.items():
+        table.append([f"**{heading}**", *[""] * len(built.contenders)])
+        for line in lines:
+            title = line.title
+            if line.measure != built.usual_measure:
+                title += f" ({line.measure})"
+            table.append([title, *map(_ratio, line.cells)])
+    return tables.markdown(table)
+
+
+def _ratio(cell):
+    return ", ".join(filter(None, [overview.headline(cell), overview.qualifier(cell)]))
 
 
 def _describe_machine(run):
