@@ -4,12 +4,17 @@ A flush hands all its pages to the disk at once, and the log's next sync waits b
 them. Small flushes keep that wait short, but large ones write fewer pages per change.
 Sizes are shares of the configured flush size. The rules:
 
-1. Flushes start small, and grow while the log does not wait for them. They start small
-   again after a pause, because a disk's limits may have changed meanwhile.
-2. A flush that delays the log halves the size, which then recovers slowly.
-3. If the disk is busy with flushes most of the time, they grow regardless.
+1. Flushes start small, because a disk does not show its limit before it is reached.
+   They grow while the log does not wait for them. They start small again after a
+   pause, because the limit may have changed meanwhile, as when burst credits run out.
+2. A flush that delays the log halves the size. The size then recovers slowly, because
+   each attempt to grow can delay some writes.
+3. If the disk is busy with flushes most of the time, they grow regardless. Small
+   flushes would waste the requests that the disk is short of.
 4. Writes wait for the next flush rather than make it take longer than ``STALL_S``.
-5. If writes wait for a flush that is much shorter, the next one is larger.
+5. If writes wait for a flush that is much shorter, the next one is larger. Flushes
+   can get cheaper, as when LMDB's pages become adjacent, and small ones would write
+   the same branch pages again and again.
 6. A flush that writes wait for may take longer if it has a compaction's deletes.
 """
 
