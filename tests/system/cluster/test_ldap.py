@@ -220,6 +220,7 @@ def test_directory_must_prove_its_name(make, directory):
         {"base_dn": ""},
         {"ca_file": "missing.crt"},
         {"filter": "(uid=alice)"},
+        {"filter": "uid={name}"},
         {"search_dn": ALICE},
     ],
     ids=str,
@@ -228,6 +229,11 @@ def test_wrong_options_stop_the_start(make, options):
     """The error names the option."""
     with pytest.raises(ConfigError, match=next(iter(options))):
         make(**options)
+
+
+def test_url_may_end_with_a_slash(make, directory):
+    """OpenLDAP's own examples write it so."""
+    assert make(url=f"{directory.plain}/").authenticate("alice", PASSWORD)
 
 
 def test_guide_has_the_templates_options(make):

@@ -41,8 +41,10 @@ class LdapAuthenticator(Authenticator):
             raise ConfigError(
                 "ldapauth needs the options url (ldaps://HOST) and base_dn"
             )
-        if "{name}" not in options.filter:
-            raise ConfigError("ldapauth needs {name} in its filter, as in (uid={name})")
+        if "{name}" not in options.filter or not options.filter.startswith("("):
+            raise ConfigError(
+                "ldapauth needs a filter in parentheses with {name}, as in (uid={name})"
+            )
         if bool(options.search_dn) != bool(options.search_password):
             raise ConfigError("ldapauth needs both search_dn and search_password")
         self._options = options
@@ -76,7 +78,7 @@ class LdapAuthenticator(Authenticator):
     def _make_connection(self) -> Any:
         options = self._options
         server = ldap3.Server(
-            options.url,
+            options.url.removesuffix("/"),
             tls=self._tls,
             get_info=ldap3.NONE,
             connect_timeout=options.timeout_s,
