@@ -8,6 +8,7 @@ from collections.abc import Collection
 from revstore.common import logs
 from revstore.common.clock import MonotonicClock
 from revstore.errors import ConfigError, TransportError
+from revstore.redaction import add_passwords
 from revstore_member.replica.peers.peering import PeerSettings
 
 LOG = logs.get(__name__)
@@ -29,6 +30,7 @@ class PeerMessenger:
         return dict(zip(urls, responses, strict=True))
 
     async def _ask(self, url: str, query: bytes) -> bytes:
+        add_passwords(url)  # The previous release let them into the member list.
         peers = self.peers
         try:
             return await peers.transport.ask(url, query, peers.tls, self._timeout_s)

@@ -179,3 +179,18 @@ def test_member_that_went_back_is_ignored(tmp_path, transport):
         upgrade(cluster, last)
         last.start()
         assert cluster.ctl("get", "kept", "--consistency=s", on=last) == "kept\n1\n"
+
+
+def test_password_that_an_old_release_stored_is_not_logged(tmp_path):
+    """It accepted one in a peer URL, which then cannot be reached."""
+    with make_cluster(tmp_path, size=1) as cluster:
+        (member,) = cluster.members.values()
+        use(release(RELEASE, tmp_path / "old"), cluster, member)
+        cluster.start()
+        url = member.peer_url.replace("//", "//user:hunter2-secret@")
+        cluster.ctl("member", "update", member.member_id, f"--peer-urls={url}")
+        member.stop()
+        member.command = cluster.command(member)
+        cluster.start()
+        assert "//user:<redacted>@" in member.run_log_text
+        assert "hunter2" not in member.run_log_text
