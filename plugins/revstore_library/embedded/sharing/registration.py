@@ -177,6 +177,8 @@ def _check_equal(
     # These are recorded only if they are used, as the previous release never does.
     lists = _PLUGIN_LISTS.values()
     conflicts = [name for name in lists if (name in ours) != (name in theirs)]
+    # The previous release lacks this setting, and its programs count on their history.
+    theirs = {"when_full": _digest("refuse"), **theirs}
     for name, value in ours.items():
         other = theirs.get(name, value)  # The previous release may lack a setting.
         if other != value:

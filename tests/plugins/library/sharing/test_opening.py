@@ -78,6 +78,17 @@ def test_release_before_the_previous_is_refused(tmp_path, monkeypatch):
                     assert third.evaluate("store.count()") == 1
 
 
+@pytest.mark.slow
+def test_previous_release_counts_as_keeping_its_history(tmp_path, monkeypatch):
+    """A process that discards it when the store is full could take over."""
+    monkeypatch.delenv("REVSTORE_PREVIOUS", raising=False)
+    *previous, _ = release(RELEASE, tmp_path / "previous")
+    with Sharer(tmp_path / "data", previous):
+        shared(tmp_path / "data", when_full="refuse").close()
+        with pytest.raises(errors.ConfigError, match="other values for when_full"):
+            shared(tmp_path / "data", when_full="compact")
+
+
 @pytest.mark.parametrize("is_first_shared", [False, True])
 def test_all_must_share(tmp_path, is_first_shared):
     """The error names the option."""
