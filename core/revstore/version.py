@@ -19,9 +19,9 @@ CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 DIRECTORY_FORMAT = 2
 """Version of the data directory. In format 2, its log may hold entries that were applied
 by etcd's rules. A program that knows only format 1 would replay them to another state."""
-LAYERED_FORMAT = 3
-"""Version of a data directory with layers, whose values a program that knows only
-format 2 would take for damage."""
+DIRECTORY_FORMAT_MAX = 3
+"""Version of a data directory that a program that knows only format 2 would misread.
+It would take the values of layers for damage, and ignore the jump after a restore."""
 ROW_FORMAT = 3
 """Version of the rows in the backend; ``revstore version`` calls it the data format."""
 

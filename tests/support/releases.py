@@ -22,6 +22,8 @@ BEFORE_DEPLOYMENTS = "e396f682"
 """0.5.0, the last release that records neither its deployment nor a forced recovery."""
 BEFORE_LAYERS = "c8b658a0"
 """0.7.0, the last release without layers."""
+BEFORE_JUMPS = "c8b658a0"
+"""0.7.0, the last release whose revision does not jump after a restore."""
 LEGACY_RELEASE = "c02c13a8"
 """0.4.0, the last release that applies log entries by the legacy rules."""
 ROOTS = ("core", "plugins", "backends", "transports", "conformance")

@@ -36,6 +36,7 @@ from revstore_member.replica.startup.datadir import (
     has_data,
     read_manifest,
 )
+from revstore_member.replica.startup.manifest import JUMPS
 from revstore_member.replica.startup.stopped_member import (
     SourceOptions,
     StoppedMember,
@@ -125,21 +126,28 @@ def new_directory(
     plugins: PluginFactory,
     source: Path | None = None,
     marks: Iterable[str] = (),
+    *,
+    jumps: bool = False,
 ) -> Iterator[DataDir]:
     """Create a data directory, and mark it complete if the block succeeds.
 
     ``source`` is the directory of the same member that the new one replaces. The new one
-    gets its notes, and an empty note for each of ``marks``.
+    gets its notes, and an empty note for each of ``marks``. ``jumps`` says that the store
+    will jump at its first start, which keeps out the releases that would not.
     """
     path = settings.data_dir
     check_is_new(path, source and source / "member")
     # etcd usually runs as another user than revstore.
     predecessor = source if source and has_data(source) else None
+    if predecessor:
+        jumps = jumps or JUMPS in read_manifest(predecessor)
     names = settings.backend.name, settings.wal.name
     layers = make_layers(plugins, settings.layers)
     with (
         keeping_owner(path, settings.wal_dir, predecessor),
-        closing(DataDir(path, settings.wal_dir, *names, layers)) as directory,
+        closing(
+            DataDir(path, settings.wal_dir, *names, layers, jumps=jumps)
+        ) as directory,
     ):
         if not directory.is_new:  # Another process got there first.
             check_is_new(path)

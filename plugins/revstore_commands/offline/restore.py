@@ -94,7 +94,9 @@ def restore_snapshot(
             # A member that was restored exactly would serve before its peers jump.
             return loader.fingerprint() + (b"jump" if revisions.jumps else b"")
 
-        return build_new_cluster(settings, plugins, load, fingerprint=fingerprint)
+        return build_new_cluster(
+            settings, plugins, load, fingerprint=fingerprint, jumps=revisions.jumps
+        )
 
 
 def build_new_cluster(
@@ -103,12 +105,13 @@ def build_new_cluster(
     load_data: Callable[[Backend], Store],
     requests: Sequence[bytes] = (),
     *,
+    jumps: bool = False,
     fingerprint: Callable[[], bytes] = token_bytes,
 ) -> BuildResult:
     """Create a new cluster's member, which applies ``requests`` at its first start.
 
     ``fingerprint`` identifies the state once it is loaded. By default it is random, so no
-    other new member is taken to have the same state.
+    other new member is taken to have the same state. ``jumps`` is as for ``new_directory``.
     """
     members = initial_members(settings)
     member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
@@ -127,7 +130,7 @@ def build_new_cluster(
         store.set_applied(len(members), BOOTSTRAP_TERM)
         return store
 
-    with new_directory(settings, plugins) as directory:
+    with new_directory(settings, plugins, jumps=jumps) as directory:
         before_load = Identity(member_id, 0, log_id)
         builder = MemberBuilder(settings, plugins, directory, before_load)
         revision, meta = builder.write_backend(load)

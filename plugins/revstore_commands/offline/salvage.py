@@ -109,7 +109,9 @@ def salvage(
         # other source must skip ahead, or those revisions would be used again.
         jump = [_jump_entry(report.revision)] if losses or path.is_file() else []
         try:
-            result = build_new_cluster(settings, plugins, load, requests + jump)
+            result = build_new_cluster(
+                settings, plugins, load, requests + jump, jumps=bool(jump)
+            )
         except sqlite3.Error as exc:
             advice = "set TMPDIR to a directory with room for all keys and values"
             raise StorageError(f"cannot sort the rows: {exc}; {advice}") from exc

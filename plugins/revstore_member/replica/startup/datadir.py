@@ -34,6 +34,7 @@ from revstore.errors import ConfigError, StorageError
 from revstore.version import revstore_version
 from revstore_member.replica.startup.manifest import (
     INCOMING,
+    JUMPS,
     LAYERS,
     MANIFEST,
     SPARE,
@@ -94,8 +95,12 @@ class DataDir:
         backend: str,
         wal: str,
         layers: Layers | None = None,
+        *,
+        jumps: bool = False,
     ) -> None:
         """Open and lock the directory, or begin creating it; see ``complete``.
+
+        ``jumps`` says that a new directory's store will jump; see ``manifest.JUMPS``.
 
         Raises:
             LockedError: the directory is already open.
@@ -124,7 +129,7 @@ class DataDir:
             if has_data(path):
                 self._open(backend, wal)
             else:
-                self._create(backend, wal)
+                self._create(backend, wal, jumps)
         except OSError as exc:
             from revstore.common.file_kinds import file_kind
 
@@ -183,7 +188,7 @@ class DataDir:
         """True if the directory is still being created; see ``complete``."""
         return self._unfinished
 
-    def _create(self, backend: str, wal: str) -> None:
+    def _create(self, backend: str, wal: str, jumps: bool) -> None:
         self._remove_unfinished()
         if any(self.path.glob(f"{MEMBER}/*/{ID_FILE}")):
             raise damaged(self.path / MANIFEST, "is missing")
@@ -219,6 +224,7 @@ class DataDir:
             "id": directory_id,
             "wal_dir": str(self.wal_path),
             LAYERS: self.layers and self.layers.record(),
+            JUMPS: jumps,
         }
         write_file(self.path / UNFINISHED, json.dumps(with_format(manifest), indent=2))
         for subdir in (self.backend_path, self.wal_path):

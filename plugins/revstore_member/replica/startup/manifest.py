@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from revstore.common.damage import damaged
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.plugin.kinds import NO_LAYER
-from revstore.version import DIRECTORY_FORMAT, LAYERED_FORMAT
+from revstore.version import DIRECTORY_FORMAT, DIRECTORY_FORMAT_MAX
 from revstore_member.replica.startup.checksum_line import ChecksumLine
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ LAYERS = "layers"
 """The manifest's ``stack.Record``, if the directory has layers."""
 SWITCHING = "switching"
 """Set in a manifest that describes the staged files, until they are all in place."""
+JUMPS = "jumps"
+"""Set if the store jumps at its first start. It stays, as a restart may replay the jump."""
 
 Manifest = dict[str, Any]
 
@@ -66,10 +68,10 @@ def read_manifest(path: Path, name: str = MANIFEST) -> Manifest:
 
 
 def _check_format(path: Path, manifest: Manifest) -> None:
-    if (version := int(manifest["format"])) > LAYERED_FORMAT:
+    if (version := int(manifest["format"])) > DIRECTORY_FORMAT_MAX:
         raise FormatError(
             f"data directory {path} has format {version}, but this version supports up "
-            f"to {LAYERED_FORMAT}; upgrade revstore (the data was written by "
+            f"to {DIRECTORY_FORMAT_MAX}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer version')})"
         )
 
@@ -84,10 +86,11 @@ def _check_record(manifest: Manifest) -> None:
 
 def with_format(manifest: Manifest) -> Manifest:
     """Return a manifest without its unused keys, in the lowest format that fits it."""
-    unused = [key for key in (LAYERS, SWITCHING) if not manifest.get(key)]
+    format_3_keys = LAYERS, SWITCHING, JUMPS
+    unused = [key for key in format_3_keys if not manifest.get(key)]
     kept = {key: value for key, value in manifest.items() if key not in unused}
-    is_layered = LAYERS in kept or SWITCHING in kept
-    return kept | {"format": LAYERED_FORMAT if is_layered else DIRECTORY_FORMAT}
+    needs_3 = any(key in kept for key in format_3_keys)
+    return kept | {"format": DIRECTORY_FORMAT_MAX if needs_3 else DIRECTORY_FORMAT}
 
 
 def layer_names(manifest: Manifest) -> list[str]:

@@ -1,6 +1,8 @@
 """A restored store skips the revisions that clients may have seen."""
 
 import shutil
+import subprocess
+import sys
 from random import Random
 
 import pytest
@@ -13,6 +15,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest as Announcement
 from revstore_commands.offline.check import check
+from revstore_commands.offline.migrate import migrate
 from revstore_commands.offline.restore import Revisions, restore_snapshot
 from revstore_commands.offline.salvage import salvage
 from revstore_library.embedded.settings import make_settings
@@ -22,6 +25,7 @@ from revstore_member.state.mvcc.history.skips import Skips
 from revstore_member.state.mvcc.reads.key_count import count_keys
 from revstore_member.state.mvcc.tables import ROW_KEYSPACES, SYSTEM_KEYSPACES
 from tests.support.members.virtual_cluster import UNSYNCED_LOG, VirtualCluster
+from tests.support.releases import BEFORE_JUMPS, release
 from tests.support.stores.archives import open_store, restored, run
 
 NOW_S = 1_800_000_000.0
@@ -271,3 +275,52 @@ def test_salvage_jumps_unless_nothing_is_lost(backup, tmp_path):
         assert store.revision == revision
         with pytest.raises(CompactedError):
             store.at(4).get("key")
+
+
+def restored_exactly(backup, path):
+    revstore.restore(backup, path, exact_revisions=True)
+
+
+def salvaged(backup, path):
+    salvage(backup, make_settings(path), PluginManager())
+
+
+def restored_and_migrated(backup, path):
+    revstore.restore(backup, source := path.with_name("restored"))
+    migrate(source, make_settings(path, backend="rocksdb"), PluginManager())
+
+
+def restored_and_converted(backup, path):
+    revstore.restore(backup, path)
+    revstore.open(path, backend="rocksdb", convert_backend=True).close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "make",
+    [
+        revstore.restore,
+        restored_exactly,
+        salvaged,
+        restored_and_migrated,
+        restored_and_converted,
+    ],
+)
+def test_release_without_jumps_refuses_a_store_that_jumps(make, backup, tmp_path):
+    """It would ignore the jump, and give later writes other revisions than its peers."""
+    make(backup, path := tmp_path / "data")
+    *prefix, _ = release(BEFORE_JUMPS, tmp_path / "old")
+    program = f"import revstore; print(revstore.open({str(path)!r}).revision)"
+    result = subprocess.run(
+        [*prefix, sys.executable, "-c", program],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    if make is restored_exactly:
+        assert result.stdout == "3\n", result.stderr
+    else:
+        assert "upgrade revstore" in result.stderr
+        with revstore.open(path) as store:
+            assert store.revision > 10**6
