@@ -7,7 +7,7 @@ import pytest
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore_archive import downloads
 from revstore_archive.commit_times import FILE, SPARE_RECORDS
-from tests.plugins.archive.simulation import World, denied
+from tests.plugins.archive.simulation import MemoryBucket, World, denied
 from tests.plugins.archive.support import follower_listings_max
 
 pytestmark = pytest.mark.slow
@@ -40,6 +40,8 @@ def test_a_day(interval_s, may_delete, tmpfs_path, monkeypatch, long_run):
             raise denied(kind)
         return action()
 
+    # A directory costs nothing, so the leader looks at it every second.
+    monkeypatch.setattr(MemoryBucket, "is_remote", True)
     flags = {"archive_interval": f"{interval_s}s", "archive_retention": "7d"}
     world = World(1, tmpfs_path, monkeypatch, **flags)
     world.link, seconds = link, 86_000 if long_run else 1800
