@@ -75,8 +75,10 @@ def test_a_replaced_table_counts_only_while_a_view_reads_it(tmp_path):
 def test_stores_of_releases_are_recognized_once(archive, tmp_path):
     """After a start, only the real size counts."""
     directory = released_data.unpack(archive, tmp_path)
-    # These two counted the real size.
-    is_inherited = archive.parent.name not in ("f6a60307", "0.7.0")
+    # Releases have counted the real size since f6a60307, which is 0.6.0.
+    name = archive.parent.name
+    is_later = "." in name and tuple(map(int, name.split("."))) > (0, 6, 0)
+    is_inherited = name != "f6a60307" and not is_later
     for expected in (is_inherited, False):
         path = directory / "member" / "rocksdb"
         with closing(open_backend("rocksdb", path)) as backend:
