@@ -70,6 +70,9 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         self._poller: Poller | None = None
         self._urls: Sequence[str] = ()
         self._streams: set[GrpcioStream] = set()
+        self._unsent: set[asyncio.Future[None]] = set()
+        """A future for each unary call, which is done when its response is sent."""
+        self._draining = False
         self._services = services_of(table)
         self._size_max = options.request_bytes_max
         self._handlers = {
@@ -97,14 +100,18 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
     async def drain(self, grace_s: float) -> None:
         if self._poller is not None:
             self._poller.close()
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + grace_s
+        self._draining = True
         self.backlog.room.drain()
-        stop = asyncio.create_task(self._server.stop(grace_s))
-        # Streams could run forever, so only unary calls get the grace period. Yield
-        # first so that the server is already rejecting new streams.
-        await asyncio.sleep(0)
+        # Streams could run forever, so only unary calls get the grace period.
         for stream in tuple(self._streams):
             stream.cancel(STOPPED)
-        await stop
+        # A stopping grpcio pings the client, and then closes the socket with the last
+        # call. That can discard a response, unless it is sent before the ping.
+        if self._unsent:
+            await asyncio.wait(self._unsent, timeout=grace_s)
+        await self._server.stop(max(deadline - loop.time(), 0))
 
     def service(self, handler_call_details: Any) -> Any:
         """Return grpcio's handler for a call."""
@@ -138,6 +145,8 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         method.counts.started += 1
         try:
             name = await self._identify(context) if self._callers else ""
+            if self._draining:
+                await abort(context, STOPPED)
             if isinstance(request, bytes) and len(request) > self._size_max:
                 await abort(context, message_too_large(len(request), self._size_max))
             response = await serve(method, request, context, name)
@@ -165,6 +174,10 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
             # Don't start an expired call, because some clients will retry it.
             await abort(context, deadlines.PASSED)
         assert method.unary is not None
+        sent = asyncio.get_running_loop().create_future()
+        self._unsent.add(sent)
+        sent.add_done_callback(self._unsent.discard)
+        context.add_done_callback(lambda _: sent.set_result(None))
         call = UnaryCall(context, name, self.backlog)
         try:
             method.unary(call, request)
