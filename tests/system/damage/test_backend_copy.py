@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -28,11 +29,12 @@ from revstore.proto import rpc_pb2
 from revstore_commands.offline.check import check
 from revstore_member.replica.damage import repair
 from revstore_member.replica.damage.notes import (
+    Contacts,
     encode_contacts,
     find_known_damage,
     note_damage,
 )
-from revstore_member.replica.damage.repair_files import RepairFiles
+from revstore_member.replica.damage.repair_files import RepairFiles, read_contacts
 from revstore_member.replica.peers.peer_status import (
     describe_status,
     encode_peer_status,
@@ -147,6 +149,19 @@ def test_write_that_only_the_log_has_survives(cluster: VirtualCluster) -> None:
     cluster.until(cluster.leaders)
     cluster.advance(0.2)
     assert [value(m, b"x") for m in cluster.up] == [b"second value"] * 2
+
+
+def test_copy_adds_the_peers_members_to_the_contacts(cluster: VirtualCluster) -> None:
+    """New damage may come before the member serves, and its old peers may be gone."""
+    member = cluster["c"]
+    known = {cluster["b"].id: ("http://b:2380",), 7: ("http://newer:2380",)}
+    urls = ("http://b:2380", "http://newer:2380")
+    note = Contacts(member.id, member.replica.cluster_id, urls, known)
+    (member.path / layout.CONTACTS).write_bytes(msgspec.json.encode(note))
+    assert repair_from(cluster["b"], close(member)) == "copied"
+    contacts = read_contacts(member.path)
+    assert set(contacts.peer_urls) == {*urls, "http://a:2380"}
+    assert contacts.peers == known | {cluster["a"].id: ("http://a:2380",)}
 
 
 def test_peer_is_ahead_of_the_log(cluster: VirtualCluster) -> None:

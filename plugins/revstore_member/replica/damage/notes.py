@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -93,6 +94,17 @@ def encode_peers(
     }
     urls = tuple(url for urls in peers.values() for url in urls)
     return msgspec.json.encode(Contacts(member_id, cluster_id, urls, peers))
+
+
+def add_contacts(
+    files: Files, member_id: int, cluster_id: int, members: Iterable[KnownMember]
+) -> None:
+    """Add a peer's member list to the ``Contacts``, which may be the newer of the two."""
+    own = read_note(files, CONTACTS, Contacts) or Contacts(member_id, cluster_id, ())
+    peers = own.peers | {m.id: m.peer_urls for m in members if m.id != member_id}
+    urls = dict.fromkeys(chain(own.peer_urls, *peers.values()))
+    contacts = Contacts(member_id, cluster_id, tuple(urls), peers)
+    try_note(files, CONTACTS, msgspec.json.encode(contacts))
 
 
 def connect_to_contacts(files: Files, replica: Replica, handler: PeerHandler) -> None:

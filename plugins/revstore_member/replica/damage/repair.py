@@ -48,6 +48,7 @@ from revstore_member.replica.damage.notes import (
     Contacts,
     Damage,
     History,
+    add_contacts,
     encode_peers,
     note_damage,
     read_note,
@@ -288,6 +289,8 @@ class Repair:
                 LOG.warn("failed to copy a peer's backend", peer=peer, reason=f"{exc}")
                 obstacle = f"the backend of {peer} cannot be copied: {exc}"
             else:
+                # The member may be damaged again before it serves and saves its own list.
+                add_contacts(self._files, *source.ids, source.status.members)
                 self._replace_backend(copy, size)
                 return ""
         return obstacle
