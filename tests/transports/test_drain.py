@@ -16,6 +16,7 @@ from tests.transports.support import PARK, LocalServer, all_servers
 @all_servers
 @pytest.mark.parametrize("size", [1 << 19, 1 << 21])
 async def test_last_response_crosses_a_slow_network(kind, size):
+    """The call ends after the goodbyes, with a response that the kernel can buffer."""
     async with LocalServer(kind) as server, Relay(server.url) as relay:
         url = await relay.open()
         call = asyncio.create_task(server.channel(url=url).unary(PARK, b""))
