@@ -99,7 +99,7 @@ def encode_peers(
 def add_contacts(
     files: Files, member_id: int, cluster_id: int, members: Iterable[KnownMember]
 ) -> None:
-    """Add a peer's member list to the ``Contacts``, which may be the newer of the two."""
+    """Merge a peer's member list into the ``Contacts``, since either may be newer."""
     own = read_note(files, CONTACTS, Contacts) or Contacts(member_id, cluster_id, ())
     peers = own.peers | {m.id: m.peer_urls for m in members if m.id != member_id}
     urls = dict.fromkeys(chain(own.peer_urls, *peers.values()))
