@@ -452,7 +452,8 @@ class RocksdbBackend(Backend):
                 if compaction.needs_steps(self._db):
                     at_end.callback(self._widen_merges)
                     compaction.narrow_merges(self._db)
-                bounds = compaction.plan(self._db, self.directory)
+                unlogged_bytes = self._journal.unlogged_bytes
+                bounds = compaction.plan(self._db, self.directory, unlogged_bytes)
             for first, end in pairwise((None, *bounds, None)):
                 with self._maintaining("defragmented"):
                     self._compression.adapt(self._db)

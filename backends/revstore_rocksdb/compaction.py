@@ -15,6 +15,7 @@ import rocksdict
 
 from revstore.errors import StorageError
 from revstore.interfaces.plugin_tools import check_room_for_copy
+from revstore_rocksdb.sizes import measure_unflushed
 
 COMPACT_BYTES = 128 << 20
 """Approximate bytes of the last level per merge."""
@@ -44,11 +45,10 @@ def widen_merges(db: rocksdict.Rdict) -> None:
     db.set_options({"max_compaction_bytes": str(ORDINARY_MERGE_BYTES)})
 
 
-def plan(db: rocksdict.Rdict, directory: Path) -> list[bytes]:
+def plan(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> list[bytes]:
     """Flush; return keys that split the last level into parts of ``COMPACT_BYTES``."""
     # Deletions that are still in memory must be merged with the files, too.
-    unflushed = db.property_int_value("rocksdb.cur-size-all-mem-tables") or 0
-    check_room_for_copy(directory, unflushed)
+    check_room_for_copy(directory, measure_unflushed(db, directory, unlogged_bytes))
     db.flush()
     tables: list[Table] = db.live_files()
     last = max((table["level"] for table in tables), default=0)

@@ -29,17 +29,26 @@ def measure(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> Backen
     engine: dict[str, int | float | str] = {
         name: read_property(db, name) for name in STAT_PROPERTIES
     }
-    with os.scandir(directory) as entries:
-        sizes = {entry.name: _file_size(entry) for entry in entries}
+    sizes = _list_files(directory)
     memtable_bytes = int(engine["cur-size-all-mem-tables"])
     size = sum(sizes.values()) - _obsolete_bytes(db, sizes)
     # Rows that have skipped the log take their space on disk at the next flush.
     size += min(unlogged_bytes, memtable_bytes)
-    logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
-    # An empty memtable has a size too, and a log outlives its flush for a moment.
-    in_memory = min(logged + unlogged_bytes, memtable_bytes)
+    in_memory = _row_bytes(memtable_bytes, sizes, unlogged_bytes)
     in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
     return BackendStats(size, in_use, engine)
+
+
+def measure_unflushed(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> int:
+    """Return the size of the rows that the next flush will write."""
+    memtable_bytes = read_property(db, "cur-size-all-mem-tables")
+    return _row_bytes(memtable_bytes, _list_files(directory), unlogged_bytes)
+
+
+def _row_bytes(memtable_bytes: int, sizes: dict[str, int], unlogged_bytes: int) -> int:
+    logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
+    # An empty memtable has a size too, and a log outlives its flush for a moment.
+    return min(logged + unlogged_bytes, memtable_bytes)
 
 
 def _obsolete_bytes(db: rocksdict.Rdict, sizes: dict[str, int]) -> int:
@@ -56,6 +65,11 @@ def _obsolete_bytes(db: rocksdict.Rdict, sizes: dict[str, int]) -> int:
         if extension == "sst" and number.isdecimal() and int(number) < first_unfinished:
             finished_bytes += sizes[name]
     return max(finished_bytes - read_property(db, "total-sst-files-size"), 0)
+
+
+def _list_files(directory: Path) -> dict[str, int]:
+    with os.scandir(directory) as entries:
+        return {entry.name: _file_size(entry) for entry in entries}
 
 
 def _file_size(entry: os.DirEntry[str]) -> int:

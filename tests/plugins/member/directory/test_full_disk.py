@@ -116,9 +116,11 @@ def test_store_that_has_filled_its_disk_can_be_compacted(disk, shared, reopens):
     store.close()
 
 
+@pytest.mark.parametrize("taken_mib", [0, 6, 12])
 @pytest.mark.parametrize("physical", [False, True])
-def test_rocksdb_keeps_room_for_a_merge(disk, physical):
+def test_rocksdb_keeps_room_for_a_merge(disk, physical, taken_mib):
     """It frees compacted rows only by copying the others. A refusal starts that, too."""
+    (disk / "filler").write_bytes(bytes(taken_mib << 20))
     options = {"backend": "rocksdb", "wal_options": LOG, "snapshot_bytes": 1 << 20}
     value = Random(0).randbytes(20_000)
 
