@@ -65,7 +65,7 @@ def test_network_disk_has_a_lead(results):
     assert not choose(results[dict(EVIDENCE)[NETWORK_PROFILE]]).is_tie
 
 
-@pytest.mark.parametrize("cost", ["disk_mb", "written"])
+@pytest.mark.parametrize("cost", ["disk_mb", "disk_writes"])
 def test_write_heavy_spares_the_disk(results, cost):
     """The profile names both costs among its reasons for RocksDB."""
     by_backend = {result.subject: result for result in results["writes-100 2 GB"]}

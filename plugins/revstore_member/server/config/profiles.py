@@ -23,7 +23,7 @@ PROFILES: dict[str, Profile] = {
         {"backend": "lmdb"},
     ),
     "large-data": Profile(
-        "Data larger than memory, or a disk that should be spared.",
+        "Writes to data larger than memory, or a disk that should be spared.",
         {"backend": "rocksdb"},
         {
             ("wal", "segment"): {
