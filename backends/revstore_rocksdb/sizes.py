@@ -34,7 +34,7 @@ def measure(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> Backen
     size = sum(sizes.values()) - _obsolete_bytes(db, sizes)
     # Rows that have skipped the log take their space on disk at the next flush.
     size += min(unlogged_bytes, memtable_bytes)
-    in_memory = _row_bytes(memtable_bytes, sizes, unlogged_bytes)
+    in_memory = _rows_in_memory(memtable_bytes, sizes, unlogged_bytes)
     in_use = min(size, read_property(db, "live-sst-files-size") + in_memory)
     return BackendStats(size, in_use, engine)
 
@@ -42,12 +42,15 @@ def measure(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> Backen
 def measure_unflushed(db: rocksdict.Rdict, directory: Path, unlogged_bytes: int) -> int:
     """Return the size of the rows that the next flush will write."""
     memtable_bytes = read_property(db, "cur-size-all-mem-tables")
-    return _row_bytes(memtable_bytes, _list_files(directory), unlogged_bytes)
+    return _rows_in_memory(memtable_bytes, _list_files(directory), unlogged_bytes)
 
 
-def _row_bytes(memtable_bytes: int, sizes: dict[str, int], unlogged_bytes: int) -> int:
+def _rows_in_memory(
+    memtable_bytes: int, sizes: dict[str, int], unlogged_bytes: int
+) -> int:
+    """Return the bytes of rows in the memtables, given the size of each file."""
     logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
-    # An empty memtable has a size too, and a log outlives its flush for a moment.
+    # A memtable's size includes its filter, and a log outlives its flush for a moment.
     return min(logged + unlogged_bytes, memtable_bytes)
 
 
