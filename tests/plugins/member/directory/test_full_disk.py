@@ -116,7 +116,7 @@ def test_store_that_has_filled_its_disk_can_be_compacted(disk, shared, reopens):
     store.close()
 
 
-@pytest.mark.parametrize("taken_mib", [0, 6, 12])
+@pytest.mark.parametrize("taken_mib", [0, 4, 8, 12])
 @pytest.mark.parametrize("physical", [False, True])
 def test_rocksdb_keeps_room_for_a_merge(disk, physical, taken_mib):
     """It frees compacted rows only by copying the others. A refusal starts that, too."""
